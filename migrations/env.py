@@ -9,10 +9,10 @@ from typing import Any
 
 from alembic import context
 
-from recovery.backends import parse_url
-from recovery.migrate import upgrade
-from recovery.schema import tables
-from recovery.settings import default_url
+from recovery.storage.backends import parse_url
+from recovery.storage.migrate import upgrade
+from recovery.storage.schema import tables
+from recovery.storage.settings import default_url
 
 attributes = context.config.attributes
 extra = context.get_x_argument(as_dictionary=True)

@@ -1,9 +1,8 @@
 """Messages, tasks and replies between agents, kept in SQLite or PostgreSQL until the work is done."""
 
-from recovery.async_queue import AsyncQueue, AsyncReceiver
-from recovery.backends import open_engine, prepare_engine
-from recovery.clock import ManualClock
-from recovery.doctor import Finding
+from typing import TYPE_CHECKING
+
+from recovery.compat import paths as _paths
 from recovery.errors import (
     BatchFailed,
     Busy,
@@ -21,9 +20,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
-from recovery.explain import Counts, Explanation
-from recovery.maintenance import restore
-from recovery.messages import (
+from recovery.model.messages import (
     SENDER,
     Access,
     Ack,
@@ -43,10 +40,16 @@ from recovery.messages import (
     Verdict,
     WorkerStatus,
 )
-from recovery.migrate import migrate
+from recovery.operations.doctor import Finding
+from recovery.operations.explain import Counts, Explanation
+from recovery.operations.maintenance import restore
 from recovery.queue import Queue
-from recovery.receiver import Receiver
-from recovery.settings import Backoff, Settings
+from recovery.queue.async_queue import AsyncQueue, AsyncReceiver
+from recovery.queue.receiver import Receiver
+from recovery.storage.backends import open_engine, prepare_engine
+from recovery.storage.clock import ManualClock
+from recovery.storage.migrate import migrate
+from recovery.storage.settings import Backoff, Settings
 
 __version__ = "0.1.0"
 __all__ = [
@@ -98,3 +101,7 @@ __all__ = [
     "prepare_engine",
     "restore",
 ]
+
+_paths.install()
+if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
+    __getattr__ = _paths.moved_module

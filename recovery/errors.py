@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from recovery.messages import Ack
+    from recovery.model.messages import Ack
 
 
 class RecoveryError(Exception):

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from recovery.backends import is_database_error
 from recovery.errors import Misconfigured
-from recovery.messages import Claim, Message
-from recovery.validation import safe_text
+from recovery.model.messages import Claim, Message
+from recovery.model.validation import safe_text
+from recovery.storage.backends import is_database_error
 
 Handler = Callable[..., Any]
 

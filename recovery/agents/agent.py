@@ -17,13 +17,13 @@ from typing import Any, Final
 from recovery.agents.places import Worktree, checked_repository
 from recovery.agents.profiles import PROFILES, Report, events
 from recovery.agents.runs import Runs, has_refused, read_end, tail
-from recovery.canonical import canonical_json
-from recovery.database import url_of
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed, Postponed
-from recovery.messages import Claim
+from recovery.model.canonical import canonical_json
+from recovery.model.messages import Claim
 from recovery.queue import Queue
-from recovery.settings import data_folder
+from recovery.storage.database import url_of
+from recovery.storage.settings import data_folder
 
 OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
 """How much an agent may print. It tells everything that it does."""

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from recovery.agents.runs import Runs, read_end, tail
-from recovery.canonical import canonical_json
 from recovery.handlers import Failed
-from recovery.messages import Claim
+from recovery.model.canonical import canonical_json
+from recovery.model.messages import Claim
 from recovery.queue import Queue
 
 FAILED_FOR_GOOD: Final = 65

@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any, Final, TextIO, TypeVar
 
 from recovery.agents.runs import REFUSED
-from recovery.async_queue import AsyncQueue
-from recovery.canonical import canonical_json
 from recovery.errors import Fenced, Misconfigured, NotFound, RecoveryError
-from recovery.messages import Claim, Task
-from recovery.settings import data_folder
-from recovery.states import TASK_ENDED
+from recovery.model.canonical import canonical_json
+from recovery.model.messages import Claim, Task
+from recovery.model.states import TASK_ENDED
+from recovery.queue.async_queue import AsyncQueue
+from recovery.storage.settings import data_folder
 
 R = TypeVar("R")
 WAIT_SECONDS_MAX: Final = 50

@@ -10,7 +10,7 @@ from typing import Final
 
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
-from recovery.settings import data_folder
+from recovery.storage.settings import data_folder
 
 QUIET: Final = ("-c", "core.hooksPath=/dev/null", "-c", "commit.gpgsign=false", "-c", "advice.detachedHead=false")
 """The hooks of a repository are programs that nobody has asked for here."""

@@ -25,9 +25,9 @@ from recovery import handlers
 from recovery.agents import supervisor
 from recovery.errors import Fenced, RecoveryError
 from recovery.handlers import Failed
-from recovery.messages import Claim
+from recovery.model.messages import Claim
 from recovery.queue import Queue
-from recovery.settings import data_folder
+from recovery.storage.settings import data_folder
 
 LOOK_SECONDS: Final = 0.05
 ENDING_SECONDS: Final = 30.0

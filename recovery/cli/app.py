@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import sys
-from typing import Annotated
 
 import typer
 
-import recovery
 from recovery import RecoveryError
-from recovery.cli import keep, status, tasks
+from recovery.cli import database, status, tasks
 from recovery.cli import serve as serving
-from recovery.cli.benching import bench
+from recovery.cli.bench import bench
 from recovery.cli.deliver import deliver
 from recovery.cli.demo import demo
 from recovery.cli.mcp import mcp
-from recovery.cli.options import AsJson, TablePrefix, Url, shown
 from recovery.cli.send import send, wait
 from recovery.cli.work import work
-from recovery.migrate import migration_sql
 
 app = typer.Typer(
     name="recovery",
@@ -31,31 +26,15 @@ app = typer.Typer(
 )
 
 
-@app.command()
-def migrate(
-    *,
-    sql: Annotated[bool, typer.Option("--sql", help="Print the SQL statements and change nothing.")] = False,
-    url: Url,
-    table_prefix: TablePrefix = "",
-    as_json: AsJson = False,
-) -> None:
-    """Create the tables, or upgrade them to this release."""
-    if sql:
-        statements = migration_sql(url, table_prefix=table_prefix)
-        print(json.dumps({"sql": statements}) if as_json else statements)
-        return
-    revision = recovery.migrate(url, table_prefix=table_prefix)
-    print(json.dumps({"revision": revision}) if as_json else f"{shown(url)} is ready.")
-
-
 for command in (
+    database.migrate,
     *(send, wait, work, deliver),
     mcp,
     *(status.status, status.watch),
     (tasks.list_tasks, "list"),
     tasks.show,
     *(tasks.retry, tasks.cancel, tasks.replay, status.pause, status.unpause),
-    *(keep.purge, keep.backup, keep.restore, keep.restored, keep.doctor),
+    *(database.purge, database.backup, database.restore, database.restored, database.doctor),
     serving.serve,
     demo,
 ):

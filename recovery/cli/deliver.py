@@ -9,13 +9,13 @@ from typing import Annotated
 import typer
 
 from recovery import Dispatched, Queue, Receiver, handlers
-from recovery.canonical import REPLY_PREFIX
 from recovery.cli.options import AsJson, TablePrefix, Url, message_name, one_line, opened_when_there
 from recovery.cli.work import Once
-from recovery.dispatcher import Dispatcher
-from recovery.processes import Job, Note, Processes
-from recovery.settings import hide_urls
-from recovery.states import DEAD, PENDING
+from recovery.model.canonical import REPLY_PREFIX
+from recovery.model.states import DEAD, PENDING
+from recovery.storage.settings import hide_urls
+from recovery.worker.dispatcher import Dispatcher
+from recovery.worker.processes import Job, Note, Processes
 
 Receivers = Annotated[
     list[str],

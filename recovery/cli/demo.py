@@ -15,7 +15,7 @@ import typer
 
 from recovery import AuthContext, Claim, Envelope, Fenced, Queue, Receipt, Receiver, Unavailable, migrate, open_engine
 from recovery.cli.options import wrapped
-from recovery.schema import tables
+from recovery.storage.schema import tables
 
 AGENT: Final = AuthContext("agent-a")
 

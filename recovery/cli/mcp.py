@@ -14,7 +14,7 @@ from recovery import Queue
 from recovery.agents.mcp import Role, serve
 from recovery.agents.supervisor import MARK
 from recovery.cli.options import TablePrefix, opened, when_there
-from recovery.settings import default_url, hide_urls, is_service
+from recovery.storage.settings import default_url, hide_urls, is_service
 
 START_SECONDS: Final = 6.0
 """How long to wait for the database at the start. Agents' programs give up after 10 seconds."""

@@ -14,9 +14,9 @@ import sqlalchemy as sa
 import typer
 
 from recovery import Busy, Explanation, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
-from recovery.canonical import REPLY_PREFIX
-from recovery.explain import printable
-from recovery.settings import default_url, is_service
+from recovery.model.canonical import REPLY_PREFIX
+from recovery.operations.explain import printable
+from recovery.storage.settings import default_url, is_service
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
 DEFAULT: Final = "  [default: RECOVERY_URL, else recovery.db in your data folder]"

@@ -32,10 +32,10 @@ from recovery.cli.options import (
     opened,
     when_there,
 )
-from recovery.messages import DEFAULT_QUEUE
+from recovery.model.messages import DEFAULT_QUEUE
+from recovery.model.states import DONE
 from recovery.queue import pauses
-from recovery.settings import WEEK_SECONDS, is_service
-from recovery.states import DONE
+from recovery.storage.settings import WEEK_SECONDS, is_service
 
 NOTICE_SECONDS: Final = 3.0
 """When to say what a task still waits for."""

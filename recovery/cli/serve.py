@@ -11,15 +11,16 @@ from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
-from typer.main import get_group
+from typer.main import get_command
 
 import recovery
 from recovery import Queue
 from recovery.cli.options import AsJson, TablePrefix, Url, age, clock_time, opened, opened_when_there, shown, table
 from recovery.cli.team import purge_job
+from recovery.cli.work import work
 from recovery.errors import Misconfigured
-from recovery.processes import Job, Note, Processes
-from recovery.settings import LEASE_SECONDS, hide_urls
+from recovery.storage.settings import LEASE_SECONDS, hide_urls
+from recovery.worker.processes import Job, Note, Processes
 
 GRACE_SECONDS: Final = 10.0
 """How long the service and its workers may take to end."""
@@ -112,19 +113,18 @@ def up(
 
     All other options are those of `recovery work`: recovery up --handler add:add
     """
-    from recovery.cli.app import app
-
     recovery.migrate(url, table_prefix=table_prefix)
     hide_urls(url)
     options = ["--lease-seconds", str(lease_seconds), "--url", url, "--table-prefix", table_prefix, *context.args]
-    work = get_group(app).get_command(context, "work")
-    assert work is not None
-    work.make_context("work", list(options), context)  # A wrong option ends here.
+    work_app = typer.Typer(add_completion=False, rich_markup_mode=None)
+    work_app.command()(work)
+    work_command = get_command(work_app)
+    work_command.make_context("work", list(options), context)  # A wrong option ends here.
 
     service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, link_for=user_name())
 
     def workers(_: Note) -> int:
-        app(["work", *options], standalone_mode=False)
+        work_command.main(options, "recovery work", standalone_mode=False)
         return 0
 
     # `recovery work` purges, too.

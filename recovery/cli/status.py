@@ -25,8 +25,8 @@ from recovery.cli.options import (
     shown,
     table,
 )
-from recovery.explain import LATELY_SECONDS, ago
-from recovery.listing import unworked
+from recovery.operations.explain import LATELY_SECONDS, ago
+from recovery.operations.listing import unworked
 
 DAY_SECONDS = 86_400.0
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]

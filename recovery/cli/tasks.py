@@ -12,7 +12,6 @@ from typing import Annotated, Any
 import typer
 
 from recovery import Queue, Reply, Task, WrongState
-from recovery.canonical import reply_id
 from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
@@ -34,9 +33,10 @@ from recovery.cli.options import (
     width,
     wrapped,
 )
-from recovery.explain import ago
-from recovery.listing import children_by_parent
-from recovery.states import DEAD, TASK_OPEN
+from recovery.model.canonical import reply_id
+from recovery.model.states import DEAD, TASK_OPEN
+from recovery.operations.explain import ago
+from recovery.operations.listing import children_by_parent
 
 State = Annotated[
     str | None,

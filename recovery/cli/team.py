@@ -14,14 +14,14 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
-from recovery import Claim, Queue, handlers, metrics
-from recovery.attempt import Interruption
+from recovery import Claim, Queue, handlers
 from recovery.cli.options import ID_CHARACTERS, message_name, one_line, opened_when_there
-from recovery.loop import NO_ANSWER
-from recovery.processes import Job, Note
-from recovery.settings import is_service
-from recovery.states import FAILED
-from recovery.worker import Outcome, Worker
+from recovery.model.states import FAILED
+from recovery.storage.settings import is_service
+from recovery.worker import Outcome, Worker, metrics
+from recovery.worker.attempt import Interruption
+from recovery.worker.loop import NO_ANSWER
+from recovery.worker.processes import Job, Note
 
 PURGE_SECONDS: Final = 3_600.0
 

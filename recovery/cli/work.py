@@ -13,9 +13,9 @@ from recovery.agents.agent import AgentHandler
 from recovery.agents.command import CommandHandler
 from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
-from recovery.messages import DEFAULT_QUEUES
-from recovery.processes import Processes
-from recovery.settings import LEASE_SECONDS, hide_urls
+from recovery.model.messages import DEFAULT_QUEUES
+from recovery.storage.settings import LEASE_SECONDS, hide_urls
+from recovery.worker.processes import Processes
 
 GRACE_SECONDS: Final = 5.0
 

@@ -31,12 +31,12 @@ from recovery.http.requests import (
     wait_seconds,
 )
 from recovery.http.service import Service, actor, check_may_send, checked_visible, remember, visible_part
-from recovery.listing import PAGE_MAX
-from recovery.messages import Access, AuthContext, Claim, Task
+from recovery.model.messages import Access, AuthContext, Claim, Task
+from recovery.model.states import TASK_ENDED
+from recovery.model.validation import BATCH_MAX, checked_int, checked_text
+from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
 from recovery.repositories.inbox import EXPIRES_IN
-from recovery.states import TASK_ENDED
-from recovery.validation import BATCH_MAX, checked_int, checked_text
 from recovery.worker import NOTE_SECONDS
 
 R = TypeVar("R")

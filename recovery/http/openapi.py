@@ -6,13 +6,13 @@ from dataclasses import is_dataclass
 from types import UnionType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
-from recovery.explain import Explanation
 from recovery.http.requests import WAIT_SECONDS_MAX
-from recovery.listing import PAGE_MAX
-from recovery.messages import Access, Claim, QueueStatus, Task
+from recovery.model.messages import Access, Claim, QueueStatus, Task
+from recovery.model.states import TASK_STATES
+from recovery.model.validation import BATCH_MAX, KEY_BYTES_MAX
+from recovery.operations.explain import Explanation
+from recovery.operations.listing import PAGE_MAX
 from recovery.repositories.inbox import ATTEMPTS_MAX, EXPIRES_IN_MAX, PRIORITY_MAX
-from recovery.states import TASK_STATES
-from recovery.validation import BATCH_MAX, KEY_BYTES_MAX
 
 TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 TEXT: Final = {"type": "string"}

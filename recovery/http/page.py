@@ -21,15 +21,15 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from recovery.canonical import reply_id
 from recovery.errors import RecoveryError
-from recovery.explain import LATELY_SECONDS, ago
 from recovery.http.problems import NOT_FOUND, Problem, problem_of
 from recovery.http.requests import read_body
 from recovery.http.service import Service, actor, check_may_send, visible_part
-from recovery.listing import children_by_parent, unworked
-from recovery.messages import Access, QueueStatus
-from recovery.states import DEAD, FAILED, PENDING, TASK_ENDED, TASK_OPEN, TASK_STATES
+from recovery.model.canonical import reply_id
+from recovery.model.messages import Access, QueueStatus
+from recovery.model.states import DEAD, FAILED, PENDING, TASK_ENDED, TASK_OPEN, TASK_STATES
+from recovery.operations.explain import LATELY_SECONDS, ago
+from recovery.operations.listing import children_by_parent, unworked
 
 Show: TypeAlias = Callable[[Request, Access], Awaitable[Response]]
 COOKIE: Final = "recovery"

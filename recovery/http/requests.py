@@ -11,8 +11,8 @@ from typing import Any, Final, TypeVar
 from starlette.requests import Request
 
 from recovery.http.problems import NOT_FOUND, Problem
-from recovery.messages import Access, Claim, Envelope, Message
-from recovery.validation import is_text_key
+from recovery.model.messages import Access, Claim, Envelope, Message
+from recovery.model.validation import is_text_key
 
 T = TypeVar("T")
 D = TypeVar("D")

@@ -23,15 +23,15 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from recovery.backends import open_engine
-from recovery.canonical import task_id
 from recovery.errors import NotFound
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import owner_prefix
-from recovery.listing import PAGE_MAX
-from recovery.messages import Access, AuthContext, Task
+from recovery.model.canonical import task_id
+from recovery.model.messages import Access, AuthContext, Task
+from recovery.model.validation import is_text_key
+from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
-from recovery.validation import is_text_key
+from recovery.storage.backends import open_engine
 
 R = TypeVar("R")
 THREADS_MAX: Final = 32

@@ -9,11 +9,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from recovery import clock
-from recovery.backends import backend_of
-from recovery.backends.sql import json_values
 from recovery.errors import StatementFailed
-from recovery.settings import Settings
+from recovery.storage import clock
+from recovery.storage.backends import backend_of
+from recovery.storage.backends.sql import json_values
+from recovery.storage.settings import Settings
 
 
 class Repository:

@@ -11,17 +11,17 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery import states
-from recovery.backends.sql import server_time
-from recovery.canonical import canonical_json, fingerprint, retry_id, retry_message_id
-from recovery.canonical import task_id as make_task_id
-from recovery.clock import host_time
 from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed, Unauthorized
-from recovery.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message
+from recovery.model import states
+from recovery.model.canonical import canonical_json, fingerprint, retry_id, retry_message_id
+from recovery.model.canonical import task_id as make_task_id
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message
+from recovery.model.validation import checked_int, checked_seconds, checked_text, checked_time, encoded_json
 from recovery.repositories.base import Repository
 from recovery.repositories.outbox import OutboxRepository
-from recovery.settings import Settings
-from recovery.validation import checked_int, checked_seconds, checked_text, checked_time, encoded_json
+from recovery.storage.backends.sql import server_time
+from recovery.storage.clock import host_time
+from recovery.storage.settings import Settings
 
 STORED: Final = "stored"
 THEN_MAX: Final = 100

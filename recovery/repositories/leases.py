@@ -12,15 +12,16 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery import backends, states
-from recovery.canonical import own_message_id
-from recovery.clock import NOW, NOW_ONCE
 from recovery.errors import Fenced
-from recovery.messages import Claim, Delivery
+from recovery.model import states
+from recovery.model.canonical import own_message_id
+from recovery.model.messages import Claim, Delivery
+from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.journal import JournalRepository
-from recovery.schema import Tables, in_state, overdue_at
-from recovery.validation import is_text_key
+from recovery.storage import backends
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables, in_state, overdue_at
 
 OVERDUE_MAX: Final = 100
 """How many overdue rows a claim updates first (clause 3.6)."""

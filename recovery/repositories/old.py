@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery import states
-from recovery.clock import NOW, NOW_ONCE
+from recovery.model import states
 from recovery.repositories.base import among_parameter, is_among
 from recovery.repositories.journal import DATABASE
 from recovery.repositories.tasks import NOT_RESUMABLE, TaskRepository
-from recovery.schema import Tables, first_fence, in_state, is_running
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables, first_fence, in_state, is_running
 
 DELETED_MAX: Final = 100
 """How many tasks are deleted in one transaction."""

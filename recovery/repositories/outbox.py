@@ -9,16 +9,16 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery import states
-from recovery.canonical import REPLY_PREFIX, own_message_id, reply_id, reply_payload, retried_task_id, task_id
-from recovery.clock import NOW, NOW_ONCE
 from recovery.errors import InvalidEnvelope, NotFound, WrongState
-from recovery.messages import Delivery, Reply
+from recovery.model import states
+from recovery.model.canonical import REPLY_PREFIX, own_message_id, reply_id, reply_payload, retried_task_id, task_id
+from recovery.model.messages import Delivery, Reply
+from recovery.model.validation import checked_int, checked_names, checked_text, safe_text
 from recovery.repositories.journal import REPLAY, REPLY, JournalRepository
 from recovery.repositories.leases import LeaseRepository, claimable_rows
-from recovery.schema import Tables, in_state
-from recovery.settings import Settings
-from recovery.validation import checked_int, checked_names, checked_text, safe_text
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables, in_state
+from recovery.storage.settings import Settings
 
 REPLIES_MAX: Final = 100_000
 ABSENT_SECONDS: Final = 1.0

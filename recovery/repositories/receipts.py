@@ -8,12 +8,12 @@ from typing import Final
 
 import sqlalchemy as sa
 
-from recovery.canonical import content_hash
-from recovery.clock import NOW
 from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed
-from recovery.messages import Receipt
+from recovery.model.canonical import content_hash
+from recovery.model.messages import Receipt
+from recovery.model.validation import checked_text, is_storable
 from recovery.repositories.base import Repository
-from recovery.validation import checked_text, is_storable
+from recovery.storage.clock import NOW
 
 Apply = Callable[[sa.Connection, str, str], object]
 """`apply(connection, reply_id, payload)`: what the receiver does with a reply, on the connection of the receipt."""

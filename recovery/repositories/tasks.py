@@ -10,11 +10,20 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery import states
-from recovery.canonical import canonical_json, own_message_id, retried_task_id, retry_id
-from recovery.clock import NOW, NOW_ONCE
 from recovery.errors import InvalidEnvelope, NotFound, Unauthorized, WrongState
-from recovery.messages import DEFAULT_QUEUES, Ack, Actor, AuthContext, Claim, Task, Verdict
+from recovery.model import states
+from recovery.model.canonical import canonical_json, own_message_id, retried_task_id, retry_id
+from recovery.model.messages import DEFAULT_QUEUES, Ack, Actor, AuthContext, Claim, Task, Verdict
+from recovery.model.validation import (
+    BATCH_MAX,
+    checked_int,
+    checked_names,
+    checked_seconds,
+    checked_text,
+    encoded_json,
+    is_text_key,
+    safe_text,
+)
 from recovery.repositories.base import among_parameter, is_among
 from recovery.repositories.inbox import (
     EXPIRES_IN_MAX,
@@ -28,18 +37,9 @@ from recovery.repositories.inbox import (
 from recovery.repositories.journal import CANCEL, RETRY, TASK, JournalRepository
 from recovery.repositories.leases import LeaseRepository, claimable_rows, fenced
 from recovery.repositories.outbox import OutboxRepository
-from recovery.schema import Tables, in_state
-from recovery.settings import Settings
-from recovery.validation import (
-    BATCH_MAX,
-    checked_int,
-    checked_names,
-    checked_seconds,
-    checked_text,
-    encoded_json,
-    is_text_key,
-    safe_text,
-)
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables, in_state
+from recovery.storage.settings import Settings
 
 CHECKPOINT_BYTES_MAX: Final = 65_536
 NOT_RESUMABLE: Final = -1

@@ -9,12 +9,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from recovery.canonical import content_hash
-from recovery.clock import NOW, NOW_ONCE
 from recovery.errors import InvalidEnvelope
-from recovery.messages import Access
+from recovery.model.canonical import content_hash
+from recovery.model.messages import Access
+from recovery.model.validation import checked_names, checked_seconds, checked_text, is_text_key
 from recovery.repositories.base import Repository
-from recovery.validation import checked_names, checked_seconds, checked_text, is_text_key
+from recovery.storage.clock import NOW, NOW_ONCE
 
 NAME_BYTES_MAX = 60
 """The names of a principal and of its worker stand together in a claim."""

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.clock import NOW, NOW_ONCE
-from recovery.messages import WorkerStatus
+from recovery.model.messages import WorkerStatus
+from recovery.model.validation import checked_names, checked_text, safe_text
 from recovery.repositories.base import Repository
-from recovery.schema import is_running
-from recovery.validation import checked_names, checked_text, safe_text
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import is_running
 
 SEEN_SECONDS: Final = 3_600.0
 """For how long a worker is remembered."""

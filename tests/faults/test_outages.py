@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from recovery import CommitUnknown, Unavailable
-from recovery.dispatcher import Dispatcher
 from recovery.handlers import should_stop
 from recovery.worker import Worker
+from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.queues import AUTH, AUTH_B, LEASE_SECONDS, envelope
 
 HOUR = 3600.0

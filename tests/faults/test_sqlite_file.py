@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from recovery import Misconfigured, SchemaMismatch, Unavailable, migrate, open_engine
-from recovery.backends import sqlite_locks
+from recovery.storage.backends import sqlite_locks
 from tests.faults import sqlite_programs as programs
 
 ROUNDS = int(os.environ.get("RECOVERY_ROUNDS", "1"))

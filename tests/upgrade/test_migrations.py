@@ -15,8 +15,8 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Misconfigured, Queue, ReadOnly, SchemaMismatch, migrate, open_engine
-from recovery.migrate import migration_sql
-from recovery.schema import tables
+from recovery.storage.migrate import migration_sql
+from recovery.storage.schema import tables
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.upgrade.catalogs import catalog

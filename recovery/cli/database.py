@@ -1,0 +1,107 @@
+"""The commands that look after the database."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+import recovery
+from recovery import Queue, RecoveryError
+from recovery.cli.options import AsJson, TablePrefix, Url, opened, shown
+from recovery.operations.doctor import Finding
+from recovery.storage.migrate import migration_sql
+from recovery.storage.settings import RETENTION_SECONDS
+
+File = Annotated[Path, typer.Argument(metavar="FILE", hidden=True)]
+DAY_SECONDS = 86_400
+
+
+def migrate(
+    *,
+    sql: Annotated[bool, typer.Option("--sql", help="Print the SQL statements and change nothing.")] = False,
+    url: Url,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Create the tables, or upgrade them to this release."""
+    if sql:
+        statements = migration_sql(url, table_prefix=table_prefix)
+        print(json.dumps({"sql": statements}) if as_json else statements)
+        return
+    revision = recovery.migrate(url, table_prefix=table_prefix)
+    print(json.dumps({"revision": revision}) if as_json else f"{shown(url)} is ready.")
+
+
+def purge(
+    *,
+    days: Annotated[
+        float, typer.Option("--days", min=3, metavar="NUMBER", help="Delete what ended so long ago.")
+    ] = RETENTION_SECONDS / DAY_SECONDS,
+    url: Url,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Delete old tasks, with their messages and replies.
+
+    `recovery work` does this every hour. It goes slowly, because others use the database meanwhile: about a thousand
+    tasks a second.
+    """
+
+    def report(count: int) -> None:
+        if sys.stderr.isatty():
+            print(f"\r{count} tasks deleted", end="", file=sys.stderr, flush=True)
+
+    with opened(Queue, url, table_prefix, retention_seconds=days * DAY_SECONDS) as queue:
+        deleted = queue.purge(report)
+    if sys.stderr.isatty():
+        print(file=sys.stderr)
+    print(json.dumps({"deleted": deleted}) if as_json else f"{deleted} tasks deleted.")
+
+
+def backup(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
+    """Write a copy of a SQLite database to FILE, while others use it."""
+    with opened(Queue, url, table_prefix) as queue:
+        queue.backup(file)
+    print(f"{shown(url)} was copied to {file}.")
+
+
+def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
+    """Replace a SQLite database by the copy in FILE.
+
+    Stop everything that uses the database first. What was running when the copy was made can be claimed again.
+    """
+    recovery.restore(url, file, table_prefix=table_prefix)
+    print(f"{shown(url)} is as it was in {file}.")
+
+
+def restored(*, url: Url, table_prefix: TablePrefix = "") -> None:
+    """Run this after you have restored a copy of a PostgreSQL database, and before any worker starts.
+
+    What was running when the copy was made can be claimed again, and workers from before can store nothing.
+    """
+    with opened(Queue, url, table_prefix) as queue:
+        queue.restored()
+    print("Every claim from before the restore is invalid now. You can start the workers.")
+
+
+def doctor(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+    """Find what is wrong with the database, and how to repair it.
+
+    It exits with 0 if nothing is wrong, with 1 after warnings, and with 2 after errors.
+    """
+    try:
+        with opened(Queue, url, table_prefix) as queue:
+            findings = queue.doctor()
+    except RecoveryError as error:
+        findings = [Finding("error", str(error), "")]
+    for finding in findings:
+        repair = f"\n         {finding.command}" if finding.command else ""
+        print(json.dumps(asdict(finding)) if as_json else f"{finding.severity:<7}  {finding.sentence}{repair}")
+    if not findings and not as_json:
+        print("Nothing is wrong.", file=sys.stderr)
+    raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))

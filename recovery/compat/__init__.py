@@ -1,0 +1,1 @@
+"""Names and import paths of earlier releases, as thin wrappers over today's."""

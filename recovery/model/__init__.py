@@ -1,0 +1,1 @@
+"""Messages, states, validation and canonical JSON. Nothing here knows a database."""

@@ -1,0 +1,176 @@
+"""The rules for everything that is handed in, checked before anything is written.
+
+An error names the field and the limit. It never repeats the value, which may be secret. Types are exact, because a
+subclass could answer differently each time it is asked.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Final, TypeGuard
+
+from recovery.errors import InvalidEnvelope, RecoveryError
+from recovery.model.canonical import canonical_json
+from recovery.model.messages import DEFAULT_QUEUES
+
+KEY_BYTES_MAX: Final = 128
+NAMES_MAX: Final = 32
+BATCH_MAX: Final = 10_000
+REASON_BYTES_MAX: Final = 2_048
+JSON_BYTES_MAX: Final = 1_048_576
+JSON_DEPTH_MAX: Final = 32
+JSON_VALUES_MAX: Final = 100_000
+TIME_MAX: Final = 10**11
+"""Times are seconds since the epoch. A larger number is most likely in milliseconds."""
+
+_NUMBER_MAX: Final = 2**1024 - 2**970
+"""The smallest integer that is infinite as a double."""
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_NOT_IN_KEYS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_NOT_STORABLE: Final = re.compile(r"[\x00\ud800-\udfff]")
+"""What a text column of PostgreSQL refuses, or UTF-8 does not have."""
+
+
+def checked_text(value: object, field: str) -> str:
+    """Return a text key (clause 2.2). Raises InvalidEnvelope."""
+    if type(value) is not str:
+        raise _refusal(field, "must be a str")
+    if not is_text_key(value):
+        rule = f"must have 1 to {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
+        raise _refusal(field, rule, KEY_BYTES_MAX)
+    return value
+
+
+def is_text_key(value: object) -> TypeGuard[str]:
+    """Whether `value` is a text key. What is none can only be unknown, so looking it up finds nothing."""
+    if type(value) is not str or not 1 <= len(value) <= KEY_BYTES_MAX:
+        return False
+    return (value.isascii() and value.isprintable()) or (
+        not _NOT_IN_KEYS.search(value) and len(value.encode()) <= KEY_BYTES_MAX
+    )
+
+
+def checked_names(value: object, field: str) -> tuple[str, ...]:
+    """Return 1 to 32 names, each once. Raises InvalidEnvelope."""
+    if value is DEFAULT_QUEUES:
+        return DEFAULT_QUEUES
+    if type(value) is not tuple and type(value) is not list:
+        raise _refusal(field, "must be a tuple or list of names, not a single text")
+    if not 1 <= len(value) <= NAMES_MAX:
+        raise _refusal(field, f"must have 1 to {NAMES_MAX} names", NAMES_MAX)
+    return tuple(dict.fromkeys(checked_text(name, field) for name in value))
+
+
+def checked_time(value: object, field: str) -> float:
+    """Return seconds since the epoch, from a number or a datetime with a time zone. Raises InvalidEnvelope."""
+    if type(value) is datetime:
+        try:
+            return (value - _EPOCH) / timedelta(seconds=1)
+        except Exception as error:
+            raise _refusal(field, "must have a time zone, if it is a datetime") from error
+    if type(value) is not int and type(value) is not float:
+        raise _refusal(field, "must be a number of seconds since the epoch, or a datetime with a time zone")
+    if not -TIME_MAX < value < TIME_MAX:  # False for NaN, too.
+        raise _refusal(field, f"must be finite and below {TIME_MAX} seconds (is it in milliseconds?)", TIME_MAX)
+    return value + 0.0  # An int becomes a double, and -0.0 becomes 0.0.
+
+
+def checked_int(value: object, field: str, low: int, high: int, error: type[RecoveryError] = InvalidEnvelope) -> int:
+    """Return an int from `low` to `high`. Raises `error`."""
+    if type(value) is not int:
+        raise _refusal(field, "must be an int", error=error)
+    if not low <= value <= high:
+        raise _refusal(field, f"must be from {low} to {high}", high if value > high else low, error)
+    return value
+
+
+def checked_seconds(
+    value: object, field: str, low: float, high: float, error: type[RecoveryError] = InvalidEnvelope
+) -> float:
+    """Return a number of seconds from `low` to `high`. Raises `error`."""
+    if type(value) is not int and type(value) is not float:
+        raise _refusal(field, "must be an int or a float", error=error)
+    if not low <= value <= high:  # False for NaN, too.
+        raise _refusal(field, f"must be from {low} to {high} seconds", high if value > low else low, error)
+    return value + 0.0
+
+
+def encoded_json(value: object, field: str, bytes_max: int) -> str:
+    """Return the canonical JSON of a value that keeps clauses 2.3 and 2.4. Raises InvalidEnvelope."""
+    _check_json(value, field, bytes_max)
+    text = canonical_json(value)
+    try:
+        size_bytes = len(text.encode())
+    except UnicodeEncodeError:
+        size_bytes = None
+    if size_bytes is None:  # Raised here, so that the error does not carry the text as its context.
+        raise _refusal(field, "must not contain lone surrogates")
+    if size_bytes > bytes_max:
+        raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
+    return text
+
+
+def _check_json(value: object, field: str, bytes_max: int) -> None:
+    """Check a value level by level. What contains itself has too many levels."""
+    level: list[object] = [value]
+    count, characters = 0, 0
+    for _ in range(JSON_DEPTH_MAX + 1):
+        count += len(level)
+        members: list[object] = []
+        for item in level:
+            if isinstance(item, str):
+                characters += len(item)
+            members.extend(_checked_members(item, field))
+            if count + len(members) > JSON_VALUES_MAX:
+                raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
+        if characters > bytes_max:
+            raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
+        if not members:
+            return
+        level = members
+    raise _refusal(field, f"must have at most {JSON_DEPTH_MAX} levels, and not contain itself", JSON_DEPTH_MAX)
+
+
+def _checked_members(item: object, field: str) -> Iterable[object]:
+    """Check one value, and return what it contains."""
+    kind = type(item)
+    if isinstance(item, dict) and kind is dict:
+        if all(type(key) is str for key in item):
+            return item.values()
+        raise _refusal(field, "must have keys of type str only")
+    if isinstance(item, list) and kind is list:
+        return item
+    if isinstance(item, int | float) and kind in (int, float):
+        if -_NUMBER_MAX < item < _NUMBER_MAX:
+            return ()
+        raise _refusal(field, "must not contain numbers that are not finite as a double")
+    if item is None or kind in (str, bool):
+        return ()
+    raise _refusal(field, "must contain only str, int, float, bool, None, list and dict, and no subclasses of them")
+
+
+def is_storable(text: str) -> bool:
+    """Whether both databases can store a text."""
+    return not _NOT_STORABLE.search(text)
+
+
+def safe_text(value: object, bytes_max: int = REASON_BYTES_MAX) -> str:
+    r"""Return a reason or error text that both databases can store (clause 5.7). Never refuses a value.
+
+    A NUL becomes `\x00` and a lone surrogate `\udc80`, as text. What `str()` cannot print becomes `<unprintable Name>`.
+    """
+    try:
+        text = str.__getitem__(value if isinstance(value, str) else str(value), slice(bytes_max))
+    except Exception:  # noqa: BLE001 - any object may be a reason, and its __str__ may raise anything
+        text = f"<unprintable {type(value).__name__}>"
+    text = _NOT_STORABLE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return text.encode()[:bytes_max].decode(errors="ignore")
+
+
+def _refusal(
+    field: str, rule: str, limit: object = None, error: type[RecoveryError] = InvalidEnvelope
+) -> RecoveryError:
+    sentence = f"{field} {rule}."
+    return error(sentence, field=field, limit=limit) if issubclass(error, InvalidEnvelope) else error(sentence)

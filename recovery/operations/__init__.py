@@ -1,0 +1,1 @@
+"""What an operator does with a database: list, explain, examine, purge, back up and restore."""

@@ -1,0 +1,152 @@
+"""Find what is wrong with a database, and say how to repair it."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.operations.listing import list_queues, unworked
+from recovery.repositories import WorkerRepository
+from recovery.repositories.base import Repository
+from recovery.repositories.tasks import UNREADABLE, decoded
+from recovery.storage.clock import NOW
+from recovery.storage.database import missing_columns
+from recovery.storage.schema import in_state
+from recovery.storage.settings import Settings
+
+FREE_BYTES: Final = {"error": 50 * 1024**2, "warning": 1024**3}
+CLOCK_SECONDS: Final = 5.0
+TRANSACTION_SECONDS: Final = 600.0
+UNWORKED_SECONDS: Final = 300.0
+"""How long a task may wait in a queue for which no worker was seen."""
+ROWS_MAX: Final = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """What is wrong, `severity` being `warning` or `error`, and the command that repairs it."""
+
+    severity: str
+    sentence: str
+    command: str
+
+
+def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    """Yield all findings. Nothing is changed."""
+    if missing := missing_columns(connection, settings.tables):
+        for name in missing:
+            yield Finding("error", f"The column {name} is missing.", "recovery restore, with a backup")
+        return  # Other questions could not be answered.
+    yield from _schema(connection, settings)
+    yield from (_sqlite if connection.dialect.name == "sqlite" else _postgresql)(connection, settings)
+    yield from _data(connection, settings)
+    yield from _queues(connection, settings)
+
+
+def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    catalog = {
+        "sqlite": "SELECT name FROM sqlite_master WHERE type = 'index'",
+        "postgresql": "SELECT indexname FROM pg_indexes",
+    }
+    indexes = set(connection.exec_driver_sql(catalog[connection.dialect.name]).scalars())
+    for table in settings.tables.metadata.sorted_tables:
+        for index in table.indexes:
+            if index.name not in indexes:
+                create = " ".join(str(sa.schema.CreateIndex(index).compile(dialect=connection.dialect)).split())
+                yield Finding("error", f"The index {index.name} is missing, so that calls become slow.", f"{create};")
+
+
+def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
+    path = Path(connection.exec_driver_sql("PRAGMA database_list").one()[2])
+    if path.stat().st_mode & 0o077:
+        yield Finding("warning", "Other users of this computer can read the database.", f"chmod 600 {path}*")
+    free = shutil.disk_usage(path.parent).free
+    for severity, least in FREE_BYTES.items():
+        if free < least:
+            yield Finding(
+                severity,
+                f"The disk has only {free // 1024**2} MiB left.",
+                f"recovery purge, or make room in {path.parent}",
+            )
+            break
+
+
+def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    before = time.time()
+    server: float = connection.execute(sa.select(NOW), {"now": None}).scalar_one()
+    difference = server - (before + time.time()) / 2
+    if abs(difference) > CLOCK_SECONDS:
+        yield Finding(
+            "warning",
+            f"The clocks of this computer and of the server differ by {abs(difference):.0f} s, so deadlines are wrong.",
+            "timedatectl set-ntp true, on both",
+        )
+    oldest = connection.exec_driver_sql(
+        "SELECT pid, extract(epoch FROM clock_timestamp() - xact_start) AS seconds FROM pg_stat_activity"
+        " WHERE datname = current_database() AND pid <> pg_backend_pid() AND xact_start IS NOT NULL"
+        " ORDER BY xact_start LIMIT 1"
+    ).first()
+    if oldest is not None and oldest.seconds > TRANSACTION_SECONDS:
+        yield Finding(
+            "warning",
+            f"A transaction has been open for {oldest.seconds / 60:.0f} minutes. The tables grow until it ends.",
+            f"SELECT pg_terminate_backend({oldest.pid});",
+        )
+    names = [index.name for table in settings.tables.metadata.sorted_tables for index in table.indexes]
+    invalid = sa.text(
+        "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid"
+        " WHERE NOT indisvalid AND relname = ANY(:names) AND pg_table_is_visible(pg_class.oid)"
+    )
+    for name in connection.execute(invalid, {"names": names}).scalars():
+        yield Finding("error", f"The index {name} is not valid, and is not used.", f"REINDEX INDEX {name};")
+
+
+def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    tables = settings.tables
+    inbox, tasks, outbox = tables.inbox, tables.tasks, tables.outbox
+    count = sa.func.count()
+    messages, all_tasks, results = (
+        connection.execute(sa.select(count).select_from(table)).scalar_one() for table in (inbox, tasks, outbox)
+    )
+    open_tasks = connection.execute(sa.select(count).where(in_state(tasks, *states.TASK_OPEN))).scalar_one()
+    restore = "recovery restore, with a backup"
+    if messages != all_tasks:
+        yield Finding("error", f"There are {messages} messages and {all_tasks} tasks. Some were deleted.", restore)
+    if results != all_tasks - open_tasks:
+        yield Finding("error", f"{all_tasks - open_tasks} tasks have ended, and {results} have a result.", restore)
+    payloads = sa.select(inbox.c.task_id, inbox.c.payload).join(tasks, tasks.c.number == inbox.c.number)
+    is_open = in_state(tasks, *states.TASK_OPEN)
+    for row in connection.execute(payloads.where(is_open).limit(ROWS_MAX)):
+        if decoded(row.payload) is UNREADABLE:
+            yield Finding(
+                "error",
+                f"The payload of task {row.task_id[:12]} cannot be read.",
+                f"recovery cancel {row.task_id[:12]}, then send the message again",
+            )
+
+
+def _queues(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    now: float = Repository(connection, settings).execute(sa.select(NOW)).scalar_one()
+    workers = WorkerRepository(connection, settings).seen()
+    for status in unworked(list_queues(connection, settings, with_ended=False), workers):
+        if status.oldest_at is None or now - status.oldest_at < UNWORKED_SECONDS:
+            continue
+        if status.paused is not None:
+            yield Finding(
+                "warning",
+                f"{status.waiting} tasks wait in the queue {status.queue!r}, which is {status.paused}.",
+                f"recovery unpause {status.queue}",
+            )
+        else:
+            yield Finding(
+                "warning",
+                f"{status.waiting} tasks wait in the queue {status.queue!r}, and no worker was seen for it.",
+                f"recovery work --queue {status.queue} --handler MODULE:FUNCTION",
+            )

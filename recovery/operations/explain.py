@@ -1,0 +1,288 @@
+"""What is going on: the numbers of messages, tasks and replies, and the story of one task in words."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.model.messages import Reply, Task, Transition
+from recovery.operations.listing import find_task
+from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository, WorkerRepository
+from recovery.repositories.base import Repository
+from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK
+from recovery.repositories.tasks import as_task
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import is_running
+from recovery.storage.settings import Settings
+
+NEW: Final = "new"
+"""The state before a row exists."""
+LATELY_SECONDS: Final = 150.0
+"""A worker says that it is alive once a minute."""
+RETRIED: Final = "retried"
+"""Not a state either: another task does the work again."""
+ENDS: Final = {
+    states.DONE: "done",
+    states.FAILED: "failed",
+    states.CANCELLED: "cancelled",
+    states.EXPIRED: "expired",
+    states.HOP_LIMIT: "refused, because it came through too many agents",
+}
+NOT_PRINTABLE: Final = re.compile("[\\x00-\\x1f\\x7f-\\x9f\\u2028\\u2029\\u202a-\\u202e\\u2066-\\u2069]")
+"""Characters that could move the cursor, or turn the direction of writing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Counts:
+    """The number of messages received, of open and ended tasks by state, and of replies by state."""
+
+    received: int
+    open: Mapping[str, int]
+    ended: Mapping[str, int]
+    delivery: Mapping[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """The story of one task at the time `as_of`: four facts, what happens next, and all state changes."""
+
+    task_id: str
+    as_of: float
+    received: str
+    work: str = field(repr=False)
+    ending: str = field(repr=False)
+    delivery: str = field(repr=False)
+    next: str
+    task: Task
+    reply: Reply | None
+    timeline: tuple[Transition, ...]
+
+    def __str__(self) -> str:
+        facts = {
+            "received": self.received,
+            "work": self.work,
+            "ending": self.ending,
+            "delivery": self.delivery,
+            "next": self.next,
+        }
+        lines = [f"task {self.task_id[:12]}", *(f"  {name:<9} {text}" for name, text in facts.items()), "  timeline"]
+        lines += [f"    {_line(change)}" for change in self.timeline]
+        return "\n".join(map(printable, lines))
+
+
+def printable(line: str) -> str:
+    """Return a line in which control characters, and those that change the direction of text, are shown as codes."""
+    return NOT_PRINTABLE.sub(lambda match: ascii(match[0])[1:-1], line)
+
+
+def ago(seconds: float) -> str:
+    """Return a time span in its largest unit that fits, such as `5 min`."""
+    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit}"
+    return f"{max(0.0, seconds):.0f} s"
+
+
+def count(connection: sa.Connection, settings: Settings) -> Counts:
+    """Count everything, in one transaction. A task whose lease has expired waits for a worker."""
+    tables = settings.tables
+    tasks = _by_state(connection, tables.tasks, states.DONE)
+    replies = _by_state(connection, tables.outbox, states.SENT)
+    is_lost = is_running(tables.tasks) & (tables.tasks.c.lease_until <= NOW_ONCE)
+    lost = Repository(connection, settings).execute(sa.select(sa.func.count()).where(is_lost)).scalar_one()
+    tasks[states.PENDING] = tasks.get(states.PENDING, 0) + lost
+    tasks[states.RUNNING] = tasks.get(states.RUNNING, 0) - lost
+    return Counts(
+        received=sum(tasks.values()),
+        open={state: tasks.get(state, 0) for state in states.TASK_OPEN},
+        ended={state: tasks.get(state, 0) for state in states.TASK_ENDED},
+        delivery={state: replies.get(state, 0) for state in states.REPLY_STATES},
+    )
+
+
+def _by_state(connection: sa.Connection, table: sa.Table, usual: str) -> dict[str, int]:
+    """Count the rows of each state. Nearly all are in the `usual` one: to group these takes much longer."""
+    count = sa.func.count()
+    others = sa.select(table.c.state, count).where(table.c.state != usual).group_by(table.c.state)
+    counts = {row[0]: row[1] for row in connection.execute(others)}
+    total: int = connection.execute(sa.select(count).select_from(table)).scalar_one()
+    return counts | {usual: total - sum(counts.values())}
+
+
+def explain(connection: sa.Connection, settings: Settings, text: str) -> Explanation:
+    """Tell the story of a task. `text` is its id, 8 or more first characters of it, or the message id."""
+    task_id = find_task(connection, settings, text)
+    repository = TaskRepository(connection, settings)
+    row = repository.stored(task_id)
+    (task,) = repository.with_retries([as_task(row)])
+    outbox = OutboxRepository(connection, settings)
+    reply_row = outbox.stored(row.number)
+    reply = None if reply_row is None or reply_row.state == states.KEPT else outbox.as_reply(reply_row)
+    attempts = JournalRepository(connection, settings).of_message(row.number)
+    return Explanation(
+        task_id=task_id,
+        as_of=row.now,
+        received=_received(task),
+        work=_work(task, row.now),
+        ending=_ending(task),
+        delivery=_delivery(task, reply, row.now),
+        next=_waits_for(connection, settings, task, row.now) or _next(task, reply, row.now, settings),
+        task=task,
+        reply=reply,
+        timeline=tuple(sorted(_timeline(row, reply_row, task, attempts), key=lambda change: change.at)),
+    )
+
+
+def _timeline(row: Any, reply_row: Any, task: Task, attempts: Sequence[Any]) -> Iterator[Transition]:
+    """All state changes. The row has its last claim, the journal those before."""
+    yield from _changes(TASK, row, row.received_at, attempts, task.reason)
+    for action in attempts:
+        if action.subject == RETRY:
+            changes = (task.state, RETRIED, action.owner or None, row.fence, row.attempts, action.reason or None)
+            yield Transition(action.ended_at, TASK, *changes)
+    if reply_row is not None and reply_row.state != states.KEPT:
+        yield from _changes(REPLY, reply_row, reply_row.created_at, attempts, reply_row.last_error)
+
+
+def _changes(
+    subject: str, row: Any, created_at: float, entries: Sequence[Any], reason: str | None
+) -> Iterator[Transition]:
+    claimed = states.RUNNING if subject == TASK else states.SENDING
+    if row.ended_at == created_at and row.state in (states.EXPIRED, states.HOP_LIMIT):
+        yield Transition(created_at, subject, NEW, row.state, None, 0, 0, reason)
+        return
+    yield Transition(created_at, subject, NEW, states.PENDING, None, 0, 0, None)
+    state = states.PENDING
+    attempts = [entry for entry in entries if entry.subject == subject or (entry.subject, subject) == (REPLAY, REPLY)]
+    for number, attempt in enumerate(attempts, 1):
+        by = (attempt.owner or None, attempt.fence, attempt.attempt)
+        if attempt.subject == REPLAY:
+            yield Transition(attempt.ended_at, subject, states.DEAD, states.PENDING, *by, attempt.reason or None)
+            continue
+        yield Transition(attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt, attempts))
+        state = claimed
+        if attempt.reason != states.RESUMED:  # Otherwise the same worker goes on.
+            state = states.PENDING
+            has_expired = attempt.reason in (states.LEASE_EXPIRED, states.DELIVERY_LEASE_EXPIRED)
+            end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
+            is_dead = any(after.subject == REPLAY for after in attempts[number : number + 1])
+            yield Transition(attempt.ended_at, subject, claimed, states.DEAD if is_dead else state, *end)
+    by = (row.owner, row.fence, row.attempts)
+    is_in_journal = row.claimed_at is None or row.fence <= max((entry.fence for entry in attempts), default=0)
+    if not is_in_journal and row.state != states.PENDING:
+        yield Transition(row.claimed_at, subject, state, claimed, *by, _resumed(row, attempts))
+        state = claimed
+    if row.ended_at is not None:
+        by_owner = state == claimed and row.state not in (states.CANCELLED, states.EXPIRED)
+        owner = row.owner if by_owner else next((one.owner or None for one in entries if one.subject == CANCEL), None)
+        yield Transition(row.ended_at, subject, state, row.state, owner, row.fence, row.attempts, reason)
+
+
+def _resumed(claim: Any, attempts: Sequence[Any]) -> str | None:
+    """Say that a claim went on with the attempt before it. `claim` is a row or an entry of the journal."""
+    number = claim.attempt if hasattr(claim, "attempt") else claim.attempts
+    before = [entry for entry in attempts if entry.fence < claim.fence]
+    goes_on = before and before[-1].attempt == number and before[-1].reason in (states.LEASE_EXPIRED, states.RESUMED)
+    return states.RESUMED if goes_on else None
+
+
+def _received(task: Task) -> str:
+    retry = "" if task.retry_of is None else f", as a retry of task {task.retry_of[:12]}"
+    return f"message {task.message_id!r} from {task.sender!r}{retry}"
+
+
+def _work(task: Task, now: float) -> str:
+    if task.owner is None:
+        return "not claimed yet" if task.state == states.PENDING else "never claimed"
+    attempts = f"attempt {task.attempts} of {task.max_attempts}" if task.attempts else "no attempt counted"
+    if task.state == states.RUNNING:
+        return f"claimed by {task.owner!r} with fence {task.fence}, {_lease(task, now)}; {attempts}"
+    error = f"; last error: {task.last_error}" if task.last_error else ""
+    return f"last claimed by {task.owner!r} with fence {task.fence}; {attempts}{error}"
+
+
+def _lease(row: Task | Reply, now: float) -> str:
+    left = (row.lease_until or now) - now
+    return f"lease expires in {left:.1f} s" if left > 0 else f"lease expired {-left:.1f} s ago"
+
+
+def _ending(task: Task) -> str:
+    if task.state in states.TASK_OPEN:
+        return "not ended"
+    return ENDS[task.state] if task.reason is None else f"{ENDS[task.state]}: {task.reason}"
+
+
+def _delivery(task: Task, reply: Reply | None, now: float) -> str:
+    if reply is None:
+        return "no reply yet" if task.state in states.TASK_OPEN else "no reply wanted"
+    attempts = f"{reply.attempts} attempts" if reply.attempts != 1 else "1 attempt"
+    error = f"; last error: {reply.last_error}" if reply.last_error else ""
+    return {
+        states.PENDING: f"reply waits for delivery; {attempts}{error}",
+        states.SENDING: f"reply claimed by {reply.owner!r}, {_lease(reply, now)}; {attempts}",
+        states.SENT: f"reply stored by the receiver; {attempts}",
+        states.DEAD: f"reply not delivered; {attempts}{error}",
+    }[reply.state]
+
+
+def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: float) -> str | None:
+    """Say why a claimable task still waits, if the reason is its queue."""
+    if task.state != states.PENDING or task.deadline <= now:
+        return None
+    workers = WorkerRepository(connection, settings)
+    pause = workers.pauses().get(task.queue)
+    if pause is not None:
+        return f"nothing, because the queue {task.queue!r} is {pause}"
+    seen = [worker for worker in workers.seen() if now - worker.seen_at < LATELY_SECONDS]
+    if task.available_at <= now and not any(task.queue in worker.queues for worker in seen):
+        return f"a worker claims the task, but none was seen lately for the queue {task.queue!r}"
+    return None
+
+
+def _next(task: Task, reply: Reply | None, now: float, settings: Settings) -> str:
+    if task.state in states.TASK_OPEN:
+        return _next_of_task(task, now)
+    if task.retried_as is not None:
+        return f"the task was retried: see task {task.retried_as[:12]}"
+    if task.state in (states.FAILED, states.EXPIRED):
+        return f"nothing, unless you run it again: recovery retry {task.task_id[:12]}"
+    if reply is None or reply.state == states.SENT:
+        return "nothing"
+    if reply.state == states.PENDING:
+        return _when("a dispatcher delivers the reply", reply.available_at - now)
+    if reply.state == states.SENDING:
+        is_last = reply.attempts >= (settings.delivery_attempts or math.inf)
+        then = "the reply becomes dead" if is_last else "the reply is delivered again"
+        return f"the receiver confirms the reply; if the lease expires first, {then}"
+    return f"nothing, unless you deliver the reply again: recovery replay {task.task_id[:12]}"
+
+
+def _next_of_task(task: Task, now: float) -> str:
+    if task.deadline <= now:
+        return "the next claim ends the task as expired, because its deadline has passed"
+    if task.state == states.PENDING:
+        return _when("a worker claims the task", task.available_at - now)
+    is_last = task.attempts >= task.max_attempts
+    then = "ends the task as failed, because no attempts are left" if is_last else "gives the task to another worker"
+    if task.lease_until is not None and task.lease_until <= now:
+        return f"the next claim {then}"
+    return f"the worker ends the task; if the lease expires first, the next claim {then}"
+
+
+def _when(what: str, wait_seconds: float) -> str:
+    return what if wait_seconds <= 0 else f"{what}, in {wait_seconds:.1f} s at the earliest"
+
+
+def _line(change: Transition) -> str:
+    is_claim = change.to_state not in (states.CANCELLED, RETRIED)
+    who = f" by {change.owner!r}{f', fence {change.fence}' if is_claim else ''}" if change.owner else ""
+    why = f": {change.reason}" if change.reason else ""
+    at = datetime.fromtimestamp(change.at).isoformat(" ", "milliseconds")
+    return f"{at}  {change.subject} {change.from_state} -> {change.to_state}{who}{why}"

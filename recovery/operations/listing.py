@@ -1,0 +1,161 @@
+"""Find and list tasks and queues. Nothing is changed."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.errors import InvalidEnvelope, NotFound
+from recovery.model import states
+from recovery.model.canonical import OWN_ID_AT, RETRY_PREFIX
+from recovery.model.messages import QueueStatus, Task, WorkerStatus
+from recovery.model.validation import checked_int, checked_text, checked_time, is_text_key
+from recovery.repositories import TaskRepository, WorkerRepository
+from recovery.repositories.tasks import as_task, stored_tasks
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import in_state, is_running
+from recovery.storage.settings import Settings
+
+PAGE_MAX: Final = 1_000
+MATCHES_MAX: Final = 10
+ID_CHARACTERS_MIN: Final = 8
+
+
+def list_tasks(
+    connection: sa.Connection,
+    settings: Settings,
+    *,
+    state: str | None,
+    queue: str | None,
+    sender: str | None,
+    root: str | None,
+    message_id: str | None,
+    since: float | datetime | None,
+    until: float | datetime | None,
+    newest: bool,
+    limit: int,
+    after: Task | None,
+) -> list[Task]:
+    """Return a page of tasks in order of receipt, the newest first unless `newest` is false.
+
+    A task whose lease has expired waits for a worker: it is shown as pending.
+    """
+    checked_int(limit, "limit", 1, PAGE_MAX)
+    if state is not None and state not in states.TASK_STATES:
+        raise InvalidEnvelope(f"state must be one of {', '.join(states.TASK_STATES)}.", field="state")
+    tasks, inbox = settings.tables.tasks, settings.tables.inbox
+    conditions: list[sa.ColumnElement[bool]] = []
+    is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
+    if state == states.PENDING:
+        conditions.append(in_state(tasks, states.PENDING) | is_lost)
+    elif state is not None:
+        conditions.append(
+            in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
+        )
+    for column, value in ((tasks.c.queue, queue), (inbox.c.sender, sender)):
+        if value is not None:
+            conditions.append(column == checked_text(value, column.name))
+    if root is not None:
+        number = sa.select(inbox.c.number).where(inbox.c.task_id == checked_text(root, "root")).scalar_subquery()
+        conditions.append((inbox.c.root == number) | (inbox.c.number == number))
+    if message_id is not None:
+        is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
+        own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
+        conditions.append(own_id.contains(checked_text(message_id, "message_id"), autoescape=True))
+    if since is not None:
+        conditions.append(tasks.c.received_at >= checked_time(since, "since"))
+    if until is not None:
+        conditions.append(tasks.c.received_at < checked_time(until, "until"))
+    if after is not None:
+        last = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
+        conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
+    order = tasks.c.number.desc() if newest else tasks.c.number
+    repository = TaskRepository(connection, settings)
+    rows = repository.execute(stored_tasks(settings.tables).where(*conditions).order_by(order).limit(limit))
+    return repository.with_retries([_listed(row) for row in rows])
+
+
+def _listed(row: Any) -> Task:
+    is_lost = row.state == states.RUNNING and row.lease_until <= row.now
+    return replace(as_task(row), state=states.PENDING) if is_lost else as_task(row)
+
+
+def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:
+    """Count the tasks of each queue. Without `with_ended`, only the open ones, which is faster."""
+    tasks = settings.tables.tasks
+    repository = TaskRepository(connection, settings)
+    is_claimed = is_running(tasks) & (tasks.c.lease_until > NOW_ONCE)
+    is_waiting = sa.not_(is_claimed) & (tasks.c.available_at <= NOW_ONCE)
+    count = sa.func.count()
+    counted = sa.select(
+        tasks.c.queue,
+        count.label("open"),
+        count.filter(is_claimed).label("running"),
+        count.filter(is_waiting).label("waiting"),
+        sa.func.min(tasks.c.available_at).filter(is_waiting).label("oldest_at"),
+    )
+    rows = repository.execute(counted.where(in_state(tasks, *states.TASK_OPEN)).group_by(tasks.c.queue))
+    queues = {row.queue: row for row in rows}
+    totals = {name: row.open for name, row in queues.items()}
+    if with_ended:
+        of_all = sa.select(tasks.c.queue, count).group_by(tasks.c.queue)
+        totals = {row[0]: row[1] for row in connection.execute(of_all)}
+    paused = WorkerRepository(connection, settings).pauses()
+    return [
+        QueueStatus(
+            queue=name,
+            waiting=row.waiting if row else 0,
+            later=row.open - row.running - row.waiting if row else 0,
+            running=row.running if row else 0,
+            ended=totals.get(name, 0) - (row.open if row else 0),
+            oldest_at=row.oldest_at if row else None,
+            paused=paused.get(name),
+        )
+        for name, row in ((name, queues.get(name)) for name in sorted({*totals, *paused}))
+    ]
+
+
+def unworked(queues: Iterable[QueueStatus], workers: Iterable[WorkerStatus]) -> list[QueueStatus]:
+    """Return the queues in which tasks wait, though they are paused or none of these workers claims them."""
+    worked = {name for worker in workers for name in worker.queues}
+    return [one for one in queues if one.waiting and (one.paused or (one.queue not in worked and not one.running))]
+
+
+def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
+    """Return the tasks of a chain by the task from which they were sent or that they retry.
+
+    Those whose parent is not among them are under None: the root, or what somebody may see of the chain.
+    """
+    ids, children = {task.task_id for task in chain}, defaultdict(list)
+    for task in chain:
+        parent = task.retry_of or task.parent
+        children[parent if parent in ids else None].append(task)
+    return dict(children)
+
+
+def find_task(connection: sa.Connection, settings: Settings, text: object) -> str:
+    """Return the id of the one task with this id, these first characters of its id, or this message id.
+
+    Raises NotFound if there is none, or more than one.
+    """
+    inbox = settings.tables.inbox
+    if not is_text_key(text):
+        raise NotFound(text)
+    conditions = [inbox.c.message_id == text]
+    if len(text) >= ID_CHARACTERS_MIN:
+        # An index answers this, and not LIKE.
+        conditions.append(sa.and_(inbox.c.task_id >= text, inbox.c.task_id < text + "~"))
+    matches: Sequence[Any] = ()
+    for condition in reversed(conditions):
+        found = sa.select(inbox.c.task_id).where(condition).order_by(inbox.c.number.desc()).limit(MATCHES_MAX)
+        matches = connection.execute(found).scalars().all()
+        if matches:
+            break
+    if len(matches) != 1:
+        raise NotFound(text, matches)
+    return str(matches[0])

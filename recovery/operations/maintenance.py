@@ -1,0 +1,114 @@
+"""Delete what is old, and copy or replace a SQLite database."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Callable
+from os import PathLike
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured
+from recovery.repositories import WorkerRepository
+from recovery.repositories.old import OldRepository
+from recovery.storage import backends
+from recovery.storage.backends import sqlite_copies
+from recovery.storage.migrate import migrate
+from recovery.storage.schema import tables
+from recovery.storage.settings import Settings, data_folder, default_url
+from recovery.storage.transactions import Transactions
+
+R = TypeVar("R")
+REST: Final = 15.0
+"""After each transaction, `purge` leaves the database to others for this many times as long."""
+
+
+def purge(transactions: Transactions, settings: Settings, report: Callable[[int], object]) -> int:
+    """Delete old tasks, receipts and workers. Return how many tasks were deleted."""
+
+    def slowly(method: Callable[[OldRepository, Any], R], after: Any) -> R:
+        began_at = time.monotonic()
+        answer = transactions.write(lambda connection: method(OldRepository(connection, settings), after))
+        if settings.clock is None:  # Nobody else waits for a test's database.
+            time.sleep(REST * (time.monotonic() - began_at))
+        return answer
+
+    deleted = 0
+    after: int | None = 0
+    while after is not None:
+        after, count = slowly(OldRepository.delete_after, after)
+        deleted += count
+        report(deleted)
+    last: str | None = ""
+    while last is not None:
+        last = slowly(OldRepository.delete_receipts_after, last)
+    transactions.write(lambda connection: WorkerRepository(connection, settings).forget_old())
+    return deleted
+
+
+def restored(connection: sa.Connection, settings: Settings) -> None:
+    """Make every claim from before the restore invalid."""
+    OldRepository(connection, settings).end_claims()
+
+
+def backup(engine: sa.Engine, file: str | PathLike[str]) -> None:
+    """Write a copy of a SQLite database to a new file."""
+    if engine.dialect.name != "sqlite":
+        raise Misconfigured("Only a SQLite database is copied like this. For PostgreSQL, use pg_dump.")
+    _translated(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
+
+
+def restore(url: str | sa.URL | None, file: str | PathLike[str], *, table_prefix: str = "") -> None:
+    """Replace a SQLite database by a copy that `Queue.backup` has made.
+
+    Running tasks can then be claimed again, and every claim from before is invalid for ever. Without a URL, this is the
+    database that `Queue.open()` uses. Raises Busy while any process has the database open.
+    """
+    target = backends.parse_url(url or default_url())
+    if target.get_backend_name() != "sqlite":
+        raise Misconfigured("Only a SQLite database is restored like this. For PostgreSQL, see: recovery restored")
+    if not Path(file).is_file():
+        raise Misconfigured("There is no such file to restore.")
+    path = Path(target.database or "").absolute()
+    if path.parent == data_folder():
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not os.access(path.parent, os.W_OK | os.X_OK):
+        raise Misconfigured(f"The folder {path.parent} does not exist, or cannot be written to.")
+    with tempfile.TemporaryDirectory(prefix=".recovery-", dir=path.parent) as folder:
+        # Everything is prepared in a copy of the copy, so that the database changes at once or not at all.
+        prepared = target.set(database=str(Path(folder) / "prepared.db"), query={})
+        sqlite_copies.copy_file(target, Path(file), Path(folder) / "prepared.db")
+        _prepare(prepared, table_prefix)
+        sqlite_copies.replace(target, Path(folder) / "prepared.db", path)
+
+
+def _prepare(url: sa.URL, table_prefix: str) -> None:
+    """Upgrade a copy to this release, and end all claims in it."""
+    engine = backends.open_engine(url)
+    try:
+        has_tables = _translated(engine, lambda: sa.inspect(engine).has_table(tables(table_prefix).version.name))
+    finally:
+        engine.dispose()
+    if not has_tables:
+        raise Misconfigured("The file has no tables of recovery. Choose a file that recovery backup has written.")
+    migrate(url, table_prefix=table_prefix)
+    engine = backends.open_engine(url)
+    try:
+        settings = Settings(table_prefix=table_prefix)
+        Transactions(engine, settings.busy_seconds).write(lambda connection: restored(connection, settings))
+    finally:
+        engine.dispose()
+
+
+def _translated(engine: sa.Engine, work: Callable[[], Any]) -> Any:
+    """Raise errors of the database as errors of the contract."""
+    try:
+        return work()
+    except Exception as error:
+        if not backends.is_database_error(error):
+            raise
+        raise backends.translate(backends.backend_of(engine), error, "work") from error

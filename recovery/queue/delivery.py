@@ -1,0 +1,104 @@
+"""The outcome of one delivery (clause 7.14): what confirms a reply, and what is stored of an error."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from recovery.errors import (
+    Busy,
+    InvalidEnvelope,
+    Misconfigured,
+    PayloadCollision,
+    RecoveryError,
+    Unauthorized,
+    Unavailable,
+)
+from recovery.model.messages import Delivery, Receipt
+from recovery.model.validation import safe_text
+from recovery.storage.backends import is_database_error
+
+PERMANENT: Final = (PayloadCollision, InvalidEnvelope, Unauthorized)
+"""Errors of a receiver that would refuse the same reply again."""
+ABSENT: Final = (Unavailable, Busy, ConnectionRefusedError)
+"""Errors of a receiver that has not seen the reply."""
+OTHER_DRIVERS: Final = frozenset({"apsw", "asyncpg", "psycopg2", "pymongo", "pymysql"})
+DRIVER_ERRORS: Final = frozenset({"DatabaseError", "InterfaceError"})
+"""The names that PEP 249 gives to the errors of every driver."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What `settle` stores. `duplicate` says that the receiver already had the reply."""
+
+    delivered: bool
+    duplicate: bool = False
+    permanent: bool = False
+    reached: bool = True
+    error: str | None = field(default=None, repr=False)
+
+    def settled(self) -> dict[str, Any]:
+        """Return the arguments for `settle`."""
+        names = ("delivered", "permanent", "reached", "error")
+        return {name: getattr(self, name) for name in names}
+
+
+def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
+    """Return whether `accept` is a coroutine function. Raises Misconfigured for a receiver that cannot be called."""
+    accept = getattr(receiver, "accept", None)
+    if not callable(accept):
+        raise Misconfigured("A receiver needs a method accept(reply_id, payload) that returns a Receipt.")
+    is_async = inspect.iscoroutinefunction(accept)
+    if is_async and not may_be_async:
+        raise Misconfigured("The receiver is asynchronous. Use an AsyncQueue.")
+    return is_async
+
+
+def outcome_of_answer(answer: object, delivery: Delivery) -> Outcome:
+    """Return the outcome when `accept` has returned. Only the expected receipt confirms a reply."""
+    if inspect.isawaitable(answer):
+        if inspect.iscoroutine(answer):
+            answer.close()
+        return Outcome(delivered=False, error="accept returned an awaitable; write it as async def, for an AsyncQueue")
+    if isinstance(answer, Receipt) and (answer.ack, answer.reply_id) == ("stored", delivery.reply_id):
+        return Outcome(delivered=True, duplicate=answer.duplicate is True)
+    return Outcome(delivered=False, error="the receiver did not return the expected Receipt")
+
+
+def outcome_of_error(error: BaseException) -> Outcome:
+    """Return the outcome when `accept` has raised."""
+    reached = not isinstance(error, ABSENT)
+    return Outcome(
+        delivered=False, permanent=isinstance(error, PERMANENT), reached=reached, error=printable_error(error)
+    )
+
+
+def printable_error(error: BaseException) -> str:
+    """Return what may be stored of an error. The text of a database's error can contain rows, so it is left out."""
+    name = type(error).__name__
+    if any(_is_from_database(cause) for cause in _with_causes(error)):
+        return error.default_sentence() if isinstance(error, RecoveryError) else f"{name} from a database"
+    return safe_text(error if isinstance(error, RecoveryError) else f"{name}: {safe_text(error)}")
+
+
+def _with_causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and everything that it came from: a wrapper often repeats the text."""
+    seen: set[int] = set()
+    waiting: list[BaseException | None] = [error]
+    while waiting:
+        current = waiting.pop()
+        if current is not None and id(current) not in seen:
+            seen.add(id(current))
+            yield current
+            waiting += [current.__cause__, current.__context__]
+            waiting += current.exceptions if isinstance(current, BaseExceptionGroup) else ()
+
+
+def _is_from_database(error: BaseException) -> bool:
+    bases = type(error).__mro__
+    packages = {base.__module__.partition(".")[0] for base in bases}
+    return is_database_error(error) or bool(
+        packages & OTHER_DRIVERS or {base.__name__ for base in bases} & DRIVER_ERRORS
+    )

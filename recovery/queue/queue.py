@@ -1,0 +1,187 @@
+"""The queue: every method that callers use. Those of one transaction are in `methods`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from os import PathLike
+from typing import Any, Final, Self, cast
+
+import sqlalchemy as sa
+
+from recovery.errors import BatchFailed, StatementFailed
+from recovery.model.messages import (
+    Ack,
+    Actor,
+    AuthContext,
+    Claim,
+    Dispatched,
+    Envelope,
+    Reconciled,
+    Task,
+    Unsettled,
+    Verdict,
+)
+from recovery.model.validation import checked_seconds
+from recovery.operations import maintenance
+from recovery.queue import delivery
+from recovery.queue.methods import Methods
+from recovery.repositories import OutboxRepository, TaskRepository
+from recovery.repositories.inbox import NewMessage
+from recovery.repositories.leases import LeaseRepository
+from recovery.storage.database import Database
+from recovery.storage.group_commit import GroupCommit
+from recovery.storage.settings import default_url, is_service
+from recovery.storage.transactions import Savepoints
+
+ROW_LOCK_SECONDS: Final = 0.1
+"""How long calls that share a transaction wait for a row that one of them needs."""
+WAIT_SECONDS_MAX: Final = 31_622_400.0
+LOOK_SECONDS: Final = (0.05, 0.5)
+"""How long `wait` pauses before it looks again: at first, and at most."""
+
+
+class Queue(Database, Methods):
+    """Messages, tasks and replies in one database. Threads that call `receive` or `finish` at once share a COMMIT."""
+
+    def __init__(self, engine: sa.Engine, **settings: Any) -> None:
+        """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. You dispose of it yourself."""
+        super().__init__(engine, **settings)
+        self._runner = self._transactions
+        self._shared_receive = GroupCommit(
+            super()._receive_one, partial(self._receive, row_lock_seconds=ROW_LOCK_SECONDS)
+        )
+        self._shared_finish = GroupCommit(super()._finish_one, partial(self._finish, row_lock_seconds=ROW_LOCK_SECONDS))
+
+    @classmethod
+    def open(cls, url: str | sa.URL | None = None, **settings: Any) -> Self:
+        """Open a database by its URL, `sqlite:///file.db` or `postgresql://user@host/database`, or a service.
+
+        Without a URL, this is the environment variable RECOVERY_URL, else `recovery.db` in the user's data folder. A
+        service has a URL such as `https://queue.example`, and needs the token in RECOVERY_TOKEN: it offers the methods
+        for senders and workers. Section 10 of the contract lists the settings. Nothing is changed. Raises
+        SchemaMismatch if `recovery migrate` has to be run first.
+        """
+        url = url or default_url()
+        if not is_service(url):
+            return super().open(url, **settings)
+        from recovery.remote import RemoteQueue
+
+        return cast("Self", RemoteQueue(sa.make_url(url), **settings))
+
+    def _receive_one(self, message: NewMessage) -> Ack:
+        return self._shared_receive(message)
+
+    def _finish_one(self, item: tuple[Claim, str]) -> Verdict:
+        return self._shared_finish(item)
+
+    def on(self, connection: sa.Connection) -> Methods:
+        """Return the same methods for use in your own transaction. They are durable after your COMMIT."""
+        methods = Methods()
+        methods.settings = self.settings
+        methods._runner = Savepoints(connection, self.settings.tables.tasks)
+        return methods
+
+    def receive_batch(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
+        """Store messages one by one, each in its own transaction.
+
+        Raises BatchFailed at the first that is refused, with the acks for those before it.
+        """
+        acks: list[Ack] = []
+        try:
+            for envelope in envelopes:
+                acks.append(self.receive(envelope, auth))  # noqa: PERF401 - kept if a later message is refused
+        except Exception as error:
+            raise BatchFailed(acks, len(acks), error) from error
+        return acks
+
+    def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
+        """Return the task as soon as it has ended. For a task that was retried, this is the latest retry.
+
+        Nothing is changed, and you can call it again. Raises TimeoutError when the time is up, and NotFound.
+        """
+        for pause_seconds in pauses(timeout_seconds):
+            task = self._ended(task_id, by)
+            if task is not None:
+                return task
+            time.sleep(pause_seconds)
+        raise TimeoutError(NOT_ENDED)
+
+    def _ended(self, task_id: str, by: Actor) -> Task | None:
+        return self._transactions.read(lambda connection: self._tasks(connection).ended(task_id, by))
+
+    def dispatch_once(
+        self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None
+    ) -> Dispatched | None:
+        """Deliver one reply: claim it, call `receiver.accept(reply_id, payload)`, and store the outcome.
+
+        `recipients` are the names whose replies are wanted: by default the principal of this queue, without one all.
+        Return None if no reply is waiting. An error of the receiver is stored, not raised. Raises Fenced if the lease
+        ended before the receiver returned; the reply is then delivered again.
+        """
+        delivery.check_receiver(receiver)
+        claimed = self.claim_reply(owner, recipients)
+        if claimed is None:
+            return None
+        try:
+            outcome = delivery.outcome_of_answer(receiver.accept(claimed.reply_id, claimed.payload), claimed)
+        except Exception as error:  # noqa: BLE001 - a receiver may raise anything
+            outcome = delivery.outcome_of_error(error)
+        return Dispatched(claimed.reply_id, self.settle(claimed, **outcome.settled()), outcome.duplicate)
+
+    def purge(self, report: Callable[[int], object] = lambda _: None) -> int:
+        """Delete tasks that ended 30 days ago (`retention_seconds`), and all that belongs to them. Return their number.
+
+        A task stays as long as a retry of it is open or younger. Receipts are deleted after twice the time. This goes
+        slowly, and leaves the database to others in between. `report` is called with the number so far.
+        """
+        return maintenance.purge(self._transactions, self.settings, report)
+
+    def backup(self, file: str | PathLike[str]) -> None:
+        """Write a copy of the SQLite database to a new file, while others write. For PostgreSQL, use pg_dump."""
+        maintenance.backup(self._transactions.engine, file)
+
+    def restored(self) -> None:
+        """Call this after you have restored a copy of a PostgreSQL database, and before a worker starts.
+
+        Every claim from before is then invalid for ever. Running tasks can be claimed again, and that attempt does not
+        count.
+        """
+        self._transactions.write(lambda connection: maintenance.restored(connection, self.settings), by_index=False)
+
+    def reconcile(self) -> Reconciled:
+        """Update all tasks and replies whose lease has expired or whose deadline has passed, one transaction each.
+
+        Workers and dispatchers do this too, before each claim.
+        """
+        unsettled: list[Unsettled] = []
+        tasks = self._update_overdue(TaskRepository, unsettled)
+        replies = self._update_overdue(OutboxRepository, unsettled)
+        return Reconciled(tasks, replies, tuple(unsettled))
+
+    def _update_overdue(self, repository: type[LeaseRepository], unsettled: list[Unsettled]) -> int:
+        def update(connection: sa.Connection) -> bool:
+            return repository(connection, self.settings).update_if_overdue(task_id)
+
+        updated = 0
+        for task_id in self._transactions.read(lambda connection: repository(connection, self.settings).overdue_ids()):
+            try:
+                updated += self._transactions.write(update)
+            except StatementFailed as error:  # Every other error speaks of the database, not of this row.
+                unsettled.append(Unsettled(repository.subject, task_id, type(error.__cause__ or error).__name__))
+        return updated
+
+
+NOT_ENDED: Final = "The task has not ended yet. Wait again, or see what it waits for with: recovery show"
+
+
+def pauses(timeout_seconds: float) -> Iterator[float]:
+    """Yield how long to pause after each look, until the time is up."""
+    checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
+    until = time.monotonic() + timeout_seconds
+    pause, longest = LOOK_SECONDS
+    while (left := until - time.monotonic()) > 0:
+        yield min(pause, left)
+        pause = min(pause * 2, longest)
+    yield 0.0  # Look a last time.

@@ -1,0 +1,45 @@
+"""The receiver's side: it stores each reply once, and applies its effect once."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+import sqlalchemy as sa
+
+from recovery.model.messages import Receipt
+from recovery.repositories import ReceiptRepository
+from recovery.repositories.receipts import Apply, check_apply
+from recovery.storage.database import Database
+
+
+class Receiver(Database):
+    """Stores receipts in a database, which can be another one than the queue's."""
+
+    _apply: Apply | None = None
+
+    @classmethod
+    def open(cls, url: str | sa.URL | None = None, *, apply: Apply | None = None, **settings: Any) -> Self:
+        """Open a database by its URL: see `Queue.open`. `apply` is called for each new reply: see `accept`."""
+        check_apply(apply)
+        receiver = super().open(url, **settings)
+        receiver._apply = apply
+        return receiver
+
+    def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
+        """Store a reply, and call `apply(connection, reply_id, payload)` in the same transaction.
+
+        Without `apply`, the function given to `open` is called. It writes with this connection, and does not commit. If
+        it raises, nothing is stored. The same reply again returns `duplicate=True` without a call. Raises
+        PayloadCollision for the same id with another payload.
+        """
+        return self._transactions.write(
+            lambda connection: ReceiptRepository(connection, self.settings).accept(
+                reply_id, payload, apply or self._apply
+            ),
+            repeatable=True,
+            by_index=False,
+        )
+
+    def effect_count(self) -> int:
+        """Return how many replies are stored. Each has taken effect once."""
+        return self._transactions.read(lambda connection: ReceiptRepository(connection, self.settings).effect_count())

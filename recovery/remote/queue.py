@@ -1,0 +1,261 @@
+"""`Queue.open("https://queue.example")`: the queue of `recovery serve`, for a program that has only a token."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured, NotFound, Unauthorized
+from recovery.model.messages import (
+    DEFAULT_QUEUES,
+    Ack,
+    Actor,
+    AuthContext,
+    Claim,
+    Message,
+    QueueStatus,
+    Reply,
+    Task,
+    Transition,
+)
+from recovery.model.states import TASK_ENDED
+from recovery.model.validation import (
+    checked_int,
+    checked_names,
+    checked_seconds,
+    checked_text,
+    checked_time,
+    is_text_key,
+    safe_text,
+)
+from recovery.operations.explain import Explanation
+from recovery.operations.listing import PAGE_MAX
+from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
+from recovery.remote.client import Client, in_path
+from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
+from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
+from recovery.storage.settings import Settings
+from recovery.storage.transactions import Transactions
+
+WAIT_SECONDS: Final = 50.0
+"""For how long a request may ask the service to wait. Many proxies end those that take a minute."""
+WORKER_BYTES: Final = 60
+"""How much of a worker's name is used: the service puts the principal before it."""
+
+
+class RemoteQueue(Queue):
+    """A `Queue` whose methods call the service. Those that the service does not have raise Misconfigured."""
+
+    _is_closed = False
+
+    def __init__(self, url: sa.URL, **settings: Any) -> None:
+        self._client = Client(url)
+        try:
+            token = self._call("GET", "/token")
+        except NotFound as error:
+            raise Misconfigured("This is not the URL of the service. Leave out the path.") from error
+        self._client.bytes_max = token["request_bytes_max"]
+        self._works_on = None if token["operates"] else set(token["works_on"])
+        name = token["name"]
+        if settings.pop("principal", None) not in (None, name):
+            raise Misconfigured(f"This token belongs to {name!r}: you cannot use another name.")
+        if not set(settings.pop("allowed_sources", ())) <= {name}:
+            raise Misconfigured(f"With this token, all messages are from {name!r}.")
+        if unknown := [setting for setting, value in settings.items() if value]:
+            raise Misconfigured(f"{unknown[0]} cannot be set here: the service has its own settings.")
+        limits = {limit: token[limit] for limit in ("lease_seconds", "json_bytes_max")}
+        self.settings = Settings(principal=name, allowed_sources={name}, **limits)
+        self._runner = self._transactions = _NoDatabase()
+
+    def __repr__(self) -> str:
+        return "Queue(service)"
+
+    def close(self) -> None:
+        self._is_closed = True
+
+    def _url(self) -> sa.URL:
+        return self._client.url
+
+    def _call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
+        if self._is_closed:
+            raise Misconfigured("This Queue is closed. Open a new one.")
+        return self._client.call(method, path, body, **options)
+
+    def _receive_below(self, message: NewMessage, parent: Claim | None) -> Ack:
+        body = _message_body(message)
+        if parent is not None:
+            body["parent"] = _claim_body(parent)
+        answer = self._call("POST", "/tasks", body, claim=parent, repeatable=True)
+        return Ack(STORED, answer["task"], answer["duplicate"])
+
+    def _receive(self, messages: Sequence[NewMessage], row_lock_seconds: float | None = None) -> list[Ack]:
+        answers = self._call("POST", "/tasks", list(map(_message_body, messages)), repeatable=True) if messages else []
+        return [Ack(STORED, answer["task"], answer["duplicate"]) for answer in answers]
+
+    def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:
+        first, *others = checked_names(queues, "queues")
+        path = f"/queues/{in_path(first)}/claim?{urlencode([('also', name) for name in others])}"
+        claim = self._call("POST", path, {"worker": _worker(owner)})
+        return None if claim is None else Claim(**claim)
+
+    def renew(self, claim: Claim) -> Claim:
+        return replace(claim, **self._use("renew", claim, repeatable=True))
+
+    def resume(self, claim: Claim) -> Claim:
+        return replace(claim, **self._use("resume", claim, repeatable=True))
+
+    def checkpoint(self, claim: Claim, data: Any) -> None:
+        checked_checkpoint(claim, data)
+        self._use("checkpoint", claim, repeatable=True, data=data)
+
+    def finish(self, claim: Claim, result: Any, then: Sequence[Message] = ()) -> None:
+        checked_finish(claim, result, self.settings.json_bytes_max)
+        messages = [_following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
+        self._use("finish", claim, repeatable=True, result=result, then=messages)
+
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True) -> str:
+        return str(self._use("fail", claim, reason=safe_text(reason), retryable=retryable)["state"])
+
+    def release(self, claim: Claim, *, began: bool = True) -> str:
+        return str(self._use("release", claim, began=began)["state"])
+
+    def _use(self, verb: str, claim: Claim, *, repeatable: bool = False, **more: Any) -> Any:
+        body = {"claim": _claim_body(claim), **more}
+        return self._call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
+
+    def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
+        try:
+            return bool(self._act("cancel", task_id, by, {} if why is None else {"why": safe_text(why)})["cancelled"])
+        except NotFound:
+            return False
+
+    def retry(self, task_id: str, by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN) -> Ack:
+        options = {"expires_in": checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)}
+        answer = self._act("retry", task_id, by, options | ({} if why is None else {"why": safe_text(why)}))
+        return Ack(STORED, answer["task"], answer["duplicate"])
+
+    def _act(self, verb: str, task_id: str, by: Actor, options: dict[str, Any]) -> Any:
+        self._check_actor(by)
+        return self._call("POST", f"/tasks/{_checked_task_id(task_id)}/{verb}", options, task_id=task_id)
+
+    def _check_actor(self, by: Actor) -> None:
+        name = by.principal if isinstance(by, AuthContext) else by
+        if name not in (None, self.settings.principal):
+            raise Unauthorized(f"This token belongs to {self.settings.principal!r}: you cannot act as another.")
+
+    def task(self, task_id: str) -> Task | None:
+        try:
+            return _task(self._call("GET", f"/tasks/{_checked_task_id(task_id)}"))
+        except NotFound:
+            return None
+
+    def _list(self, wanted: dict[str, Any]) -> list[Task]:
+        limit = checked_int(wanted.pop("limit"), "limit", 1, PAGE_MAX)
+        after, newest = wanted.pop("after"), wanted.pop("newest")
+        query = {name: value for name, value in wanted.items() if value is not None}
+        for name, value in query.items():
+            query[name] = (checked_time if name in ("since", "until") else checked_text)(value, name)
+        query["newest"] = str(newest is not False).lower()
+        tasks: list[Task] = []
+        while len(tasks) < limit:
+            last = tasks[-1] if tasks else after
+            query |= {"limit": limit - len(tasks)} | ({} if last is None else {"after": last.task_id})
+            page = self._call("GET", f"/tasks?{urlencode(query)}")
+            if not page:
+                break
+            tasks += map(_task, page)
+        return tasks
+
+    def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
+        checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
+        until = time.monotonic() + timeout_seconds
+        while True:
+            left = max(0.0, until - time.monotonic())
+            if (task := self._ended(task_id, by, min(left, WAIT_SECONDS))) is not None:
+                return task
+            if left == 0:
+                raise TimeoutError(NOT_ENDED)
+
+    def _ended(self, task_id: str, by: Actor, wait_seconds: float = 0.0) -> Task | None:
+        self._check_actor(by)
+        path = f"/tasks/{_checked_task_id(task_id)}?wait={wait_seconds:.3f}"
+        answer = self._call("GET", path, task_id=task_id, wait_seconds=wait_seconds)
+        return _task(answer) if answer["state"] in TASK_ENDED else None
+
+    def explain(self, task_id: str) -> Explanation:
+        if not is_text_key(task_id):
+            raise NotFound(task_id)
+        answer = self._call("GET", f"/explanations/{in_path(task_id)}", task_id=task_id)
+        answer["task"] = _task(answer["task"])
+        answer["reply"] = None if answer["reply"] is None else Reply(**answer["reply"])
+        answer["timeline"] = tuple(Transition(**change) for change in answer["timeline"])
+        return Explanation(**answer)
+
+    def queues(self, *, with_ended: bool = True) -> list[QueueStatus]:
+        answer = self._call("GET", f"/queues?ended={str(with_ended).lower()}")
+        return [QueueStatus(**status) for status in answer]
+
+    def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
+        names = checked_names(queues, "queues")
+        if self._works_on is not None and not set(names) <= self._works_on:
+            raise Unauthorized("This token may not work on these queues.")
+        listed = self.queues(with_ended=False)
+        return any(one.waiting + one.later + one.running for one in listed if one.queue in names)
+
+    def note_worker(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> None:
+        self._call("PUT", f"/workers/{in_path(_worker(owner))}", {"queues": checked_names(queues, "queues")})
+
+    def forget_worker(self, owner: str) -> None:
+        self._call("DELETE", f"/workers/{in_path(_worker(owner))}")
+
+
+class _NoDatabase(Transactions):
+    """Raises Misconfigured in every method that needs the database itself."""
+
+    def __init__(self) -> None:
+        pass
+
+    def __getattr__(self, name: str) -> Any:
+        raise Misconfigured("The service does not offer this. Use the URL of its database, or its page.")
+
+
+def _worker(owner: str) -> str:
+    return checked_text(owner, "owner").encode()[-WORKER_BYTES:].decode(errors="ignore")
+
+
+def _checked_task_id(task_id: object) -> str:
+    """Return a task id for a path. Anything else cannot be one."""
+    if not isinstance(task_id, str) or not re.fullmatch("[0-9a-f]{64}", task_id):
+        raise NotFound(task_id)
+    return task_id
+
+
+def _claim_body(claim: Claim) -> dict[str, Any]:
+    """Return what the service needs of a claim."""
+    checked_claim(claim)
+    return {"task_id": claim.task_id, "owner": claim.owner, "fence": claim.fence}
+
+
+def _message_body(message: NewMessage) -> dict[str, Any]:
+    """Return a message that does not follow from a task, as the service takes it."""
+    return _following_body(message) | {"message_id": message.message_id, "hops": message.hops}
+
+
+def _following_body(message: NewMessage) -> dict[str, Any]:
+    """Return a message that follows from a task, as the service takes it."""
+    names = ("max_attempts", "priority", "delay" if message.run_at is None else "run_at")
+    body = {name: getattr(message, name) for name in (*names, "expires_in" if message.deadline is None else "deadline")}
+    if not message.inherits_recipient:
+        body["reply_to"] = message.reply_to
+    return {"to": message.queue, "payload": json.loads(message.payload), **body}
+
+
+def _task(answer: dict[str, Any]) -> Task:
+    return Task(task_id=answer.pop("task"), **answer)

@@ -1,0 +1,1 @@
+"""The tables, their migration, transactions, and what differs between the two databases."""

@@ -1,0 +1,140 @@
+"""Everything in which the two databases differ. The URL chooses one; no other module looks at its name."""
+
+from __future__ import annotations
+
+from typing import Final
+from weakref import WeakSet
+
+import sqlalchemy as sa
+from sqlalchemy.engine.interfaces import Dialect
+from sqlalchemy.exc import ArgumentError
+
+from recovery.errors import Misconfigured, StatementFailed
+from recovery.storage.backends.base import (
+    BEGIN_OPTION,
+    BUSY_SECONDS,
+    Backend,
+    Begin,
+    Phase,
+    is_database_error,
+    original,
+    refuse_autocommit,
+    remove_values,
+    translate,
+)
+from recovery.storage.backends.postgresql import PostgreSQL
+from recovery.storage.backends.sqlite import SQLite
+
+__all__ = [
+    "BEGIN_OPTION",
+    "BUSY_SECONDS",
+    "Backend",
+    "Begin",
+    "Phase",
+    "allow_commit",
+    "backend_of",
+    "backend_of_url",
+    "is_database_error",
+    "is_prepared",
+    "open_engine",
+    "original",
+    "parse_url",
+    "prepare_engine",
+    "refuse_autocommit",
+    "remove_values",
+    "translate",
+    "without_row_logs",
+]
+
+_BACKENDS: Final[dict[str, Backend]] = {"sqlite": SQLite(), "postgresql": PostgreSQL()}
+_prepared: WeakSet[Dialect] = WeakSet()
+_MAY_COMMIT: Final = "recovery.may_commit"
+
+
+def backend_of(bind: sa.Connection | sa.Engine) -> Backend:
+    """Return the backend of an engine or connection. Raises Misconfigured for any other database."""
+    backend = _BACKENDS.get(bind.dialect.name)
+    if backend is None:
+        raise Misconfigured(f"recovery works with SQLite and PostgreSQL, not with {bind.dialect.name}.")
+    return backend
+
+
+def backend_of_url(url: sa.URL) -> Backend:
+    """Return the backend that a URL names."""
+    return _BACKENDS[url.get_backend_name()]
+
+
+def parse_url(url: str | sa.URL) -> sa.URL:
+    """Read a database URL. Raises Misconfigured, without the URL in its text or cause: it may have a password."""
+    try:
+        parsed = sa.make_url(url)
+    except (ArgumentError, ValueError, TypeError):
+        parsed = None
+    if parsed is None:
+        raise Misconfigured("The database URL cannot be read. Write sqlite:///file.db or postgresql://user@host/name")
+    scheme = parsed.drivername.partition("+")[0]
+    if scheme == "postgres":
+        raise Misconfigured("Begin the URL with postgresql:// instead of postgres://")
+    if scheme not in _BACKENDS:
+        raise Misconfigured(
+            "recovery works with SQLite and PostgreSQL: sqlite:///file.db or postgresql://user@host/name"
+        )
+    return _BACKENDS[scheme].checked_url(parsed)
+
+
+def open_engine(
+    url: str | sa.URL, *, create: bool = False, pool_size: int = 5, busy_seconds: float = BUSY_SECONDS
+) -> sa.Engine:
+    """Return an engine for `Queue(engine)` or `Receiver(engine)`. Dispose of it when you are done.
+
+    `create` allows SQLite to create the file. `busy_seconds` limits the wait for a connection of the pool.
+    """
+    parsed = parse_url(url)
+    backend = backend_of_url(parsed)
+    return prepare_engine(backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds))
+
+
+def prepare_engine(engine: sa.Engine) -> sa.Engine:
+    """Prepare your own engine for recovery, before its first connection, and return it.
+
+    On SQLite, its connections then commit durably (`synchronous=FULL`), and send BEGIN themselves, so that savepoints
+    work. On both databases, logs and errors no longer show parameters. Raises Misconfigured for an engine that cannot
+    be used.
+    """
+    backend = backend_of(engine)
+    backend.check_engine(engine)
+    if engine.dialect in _prepared:
+        return engine
+    if type(engine) is not sa.Engine or "default_schema_name" in vars(engine.dialect):
+        raise Misconfigured("Call prepare_engine with the engine itself, before its first connection.")
+    backend.prepare_engine(engine)
+    sa.event.listen(engine, "connect", backend.on_connect)
+    sa.event.listen(engine, "close", backend.on_close)
+    sa.event.listen(engine, "checkin", backend.on_checkin)
+    sa.event.listen(engine, "begin", backend.on_begin)
+    sa.event.listen(engine, "commit", _on_commit)
+    engine.hide_parameters = True
+    _prepared.add(engine.dialect)
+    return without_row_logs(engine)
+
+
+def without_row_logs(engine: sa.Engine) -> sa.Engine:
+    """Keep rows, and so payloads, out of the log of SQLAlchemy. An engine with new options needs this again."""
+    engine._should_log_debug = lambda: False  # type: ignore[method-assign]
+    return engine
+
+
+def is_prepared(engine: sa.Engine) -> bool:
+    """Whether an engine came from `open_engine` or was given to `prepare_engine`."""
+    return engine.dialect in _prepared
+
+
+def allow_commit(connection: sa.Connection) -> None:
+    """Allow the next COMMIT of a transaction of the library."""
+    connection.info[_MAY_COMMIT] = True
+
+
+def _on_commit(connection: sa.Connection) -> None:
+    """Refuse a COMMIT by the caller's code inside a transaction of the library."""
+    if BEGIN_OPTION in connection.get_execution_options() and not connection.info.pop(_MAY_COMMIT, False):
+        raise StatementFailed("`apply` must not commit. Nothing was changed.")

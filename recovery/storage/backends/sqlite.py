@@ -1,0 +1,339 @@
+"""SQLite in WAL mode: one file, one writer at a time.
+
+The driver begins no transaction by itself. BEGIN is sent here: BEGIN IMMEDIATE for writing, which waits for the write
+lock before anything is read.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import sqlite3
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from io import FileIO
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+from urllib.parse import quote
+
+import sqlalchemy as sa
+from sqlalchemy.dialects.sqlite import insert
+from sqlalchemy.pool import QueuePool
+
+from recovery.errors import (
+    Busy,
+    CommitUnknown,
+    Misconfigured,
+    ReadOnly,
+    RecoveryError,
+    SchemaMismatch,
+    StatementFailed,
+    Unavailable,
+)
+from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_write_lock
+from recovery.storage.backends.base import BEGIN_OPTION, BUSY_SECONDS, Begin, Phase, is_autocommit, refuse_autocommit
+from recovery.storage.backends.sqlite_locks import LockedFiles
+
+OLDEST: Final = (3, 35, 0)
+"""The first SQLite with RETURNING."""
+FILES: Final = "recovery.files"
+"""Where a connection keeps its `LockedFiles`."""
+TIMEOUT: Final = "recovery.busy_seconds"
+_write_locks: dict[int, FileIO] = {}
+"""The locks of the transactions that write now, by the id of the driver's connection."""
+BUSY, LOCKED, READONLY, IOERR, CORRUPT, FULL, CANTOPEN, NOTADB = 5, 6, 8, 10, 11, 13, 14, 26
+BUSY_SNAPSHOT: Final = 517
+
+
+class LocksLost(sqlite3.OperationalError):
+    """SQLite has lost its locks during a read, which may have seen a mix of old and new pages."""
+
+    sqlite_errorcode = BUSY_SNAPSHOT
+
+
+class SQLite:
+    """See `Backend`."""
+
+    name = "SQLite"
+
+    def checked_url(self, url: sa.URL) -> sa.URL:
+        if url.drivername not in ("sqlite", "sqlite+pysqlite", "sqlite+pysqlite3"):
+            raise Misconfigured("recovery uses the standard driver of SQLite. Write sqlite:///file.db")
+        _refuse_memory(url)
+        if url.username or url.password or url.host or url.port:
+            raise Misconfigured("A SQLite URL has three slashes and no host. Write sqlite:///file.db")
+        if str(url.database).startswith("file:") or url.query not in ({}, {"mode": "rw"}, {"mode": "ro"}):
+            raise Misconfigured("A SQLite URL has the path of a file, and no option but mode=ro or mode=rw.")
+        return url
+
+    def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
+        module = module_of(url)
+        path = Path(url.database or "").absolute()
+        target = f"file:{quote(str(path))}?mode={url.query.get('mode', 'rw')}"
+
+        def connect() -> Any:
+            if create and url.query.get("mode") != "ro":
+                create_file(path)
+            if not path.exists():
+                raise SchemaMismatch(f"The database file {path} does not exist. Create it with: recovery migrate")
+            with sqlite_forks.no_fork():
+                return module.connect(target, uri=True, timeout=BUSY_SECONDS, check_same_thread=False)
+
+        return sa.create_engine(
+            sa.URL.create("sqlite+pysqlite", database=str(path)),
+            module=module,
+            creator=connect,
+            poolclass=QueuePool,
+            pool_size=pool_size,
+            pool_timeout=busy_seconds,
+        )
+
+    def check_engine(self, engine: sa.Engine) -> None:
+        if engine.dialect.driver != "pysqlite":
+            raise Misconfigured("recovery uses the standard driver of SQLite. Write sqlite:///file.db")
+        _refuse_memory(engine.url)
+        refuse_autocommit(engine)
+
+    def check_database(self, connection: sa.Connection) -> None:
+        encoding = connection.exec_driver_sql("PRAGMA encoding").scalar()
+        if encoding != "UTF-8":
+            raise Misconfigured(f"The database has the encoding {encoding}. recovery needs UTF-8.")
+        mode = connection.exec_driver_sql("PRAGMA journal_mode").scalar()
+        if mode != "wal":
+            raise Misconfigured(f"The file has the journal mode {mode}. Change it to WAL with: recovery migrate")
+
+    def check_caller(self, connection: sa.Connection) -> None:
+        driver: Any = connection.connection.dbapi_connection
+        if driver.isolation_level is not None:  # See on_connect.
+            raise Misconfigured("Create the engine with open_engine(url), or give it to prepare_engine before its use.")
+
+    def lock_for_writing(self, connection: sa.Connection, table: sa.Table) -> None:
+        # Updates no row. A transaction that begins by reading could not write any more once another one has written.
+        connection.execute(sa.update(table).values(number=table.c.number).where(sa.false()))
+        driver: Any = connection.connection.dbapi_connection
+        files: LockedFiles | None = connection.info.get(FILES)
+        if files is not None and id(driver) not in _write_locks:
+            _write_locks[id(driver)] = sqlite_write_lock.lock(files.path, BUSY_SECONDS, lambda: True)
+
+    def prepare_engine(self, engine: sa.Engine) -> None:
+        # SQLAlchemy has no event after COMMIT, and the next writer must not begin before.
+        dialect: Any = engine.dialect
+        dialect.do_commit = _then_unlock(dialect.do_commit)
+        dialect.do_rollback = _then_unlock(dialect.do_rollback)
+
+    def prepare_database(self, engine: sa.Engine) -> None:
+        connection = engine.raw_connection()
+        driver: Any = connection.driver_connection
+        give_up_at = time.monotonic() + BUSY_SECONDS
+        try:
+            # This fails at once while another process writes, whatever the busy timeout.
+            while (mode := _try_to_set_wal(driver)) is None and time.monotonic() < give_up_at:
+                time.sleep(random.uniform(0.005, 0.05))
+        finally:
+            connection.close()
+        if mode is None:
+            raise Busy
+        if mode != "wal":
+            raise Misconfigured(f"SQLite cannot use WAL for this file, and stays at {mode}. Use a local disk.")
+
+    def lock_for_migration(self, connection: sa.Connection) -> None:
+        pass  # BEGIN IMMEDIATE has waited already.
+
+    def on_connect(self, driver: Any, record: Any) -> None:
+        if isinstance(getattr(driver, "autocommit", None), bool):  # Python 3.12 and later
+            raise Misconfigured("The engine sets Python's autocommit. Leave it at the driver's default.")
+        driver.isolation_level = None
+        sqlite_locks.restore_locks()
+        try:
+            with sqlite_forks.no_fork():
+                self._set_up(driver, record)
+        except BaseException:
+            driver.close()  # While it is open, the next connection shares what SQLite knows about the file.
+            raise
+
+    def _set_up(self, driver: Any, record: Any) -> None:
+        path = driver.execute("PRAGMA database_list").fetchone()[2]
+        sqlite_locks.check_place(path)
+        driver.execute(f"PRAGMA busy_timeout = {int(BUSY_SECONDS * 1000)}")
+        driver.execute("PRAGMA synchronous = FULL")
+        if driver.execute("PRAGMA journal_mode").fetchone()[0] == "wal":
+            record.info[FILES] = sqlite_locks.lock_files(path)
+
+    def on_close(self, driver: Any, record: Any) -> None:
+        # A cursor that was interrupted would keep the connection, and the write lock, until it is deleted.
+        with suppress(Exception):
+            driver.rollback()
+        _unlock(driver)
+        files: LockedFiles | None = record.info.pop(FILES, None)
+        if files is not None and not sqlite_locks.unlock_files(files):
+            _empty_log(driver, files.path)
+
+    def on_begin(self, connection: sa.Connection) -> None:
+        begin: Begin | None = connection.get_execution_options().get(BEGIN_OPTION)
+        driver: Any = connection.connection.dbapi_connection
+        if begin is None or not begin.write:  # While the library writes, nobody else does.
+            sqlite_locks.restore_locks()
+        sqlite_forks.enter(id(connection.info))
+        _check_file(connection)
+        if begin is None:
+            _set_busy_timeout(connection, BUSY_SECONDS)
+            if not is_autocommit(connection):
+                driver.execute("BEGIN")
+            return
+        files: LockedFiles | None = connection.info.get(FILES)
+        if begin.write and files is not None:
+            _set_busy_timeout(connection, 0)
+            _write_locks[id(driver)] = sqlite_write_lock.lock(
+                files.path, begin.busy_seconds, lambda: _try_to_begin(driver)
+            )
+        else:
+            _set_busy_timeout(connection, begin.busy_seconds)
+            driver.execute("BEGIN IMMEDIATE" if begin.write else "BEGIN")
+
+    def on_checkin(self, driver: Any, record: Any) -> None:
+        sqlite_forks.leave(id(record.info))
+
+    def is_intact(self, connection: sa.Connection) -> bool:
+        driver: Any = connection.connection.dbapi_connection
+        return bool(driver.in_transaction)
+
+    def check_commit(self, connection: sa.Connection) -> None:
+        begin: Begin = connection.get_execution_options()[BEGIN_OPTION]
+        if not begin.write and sqlite_locks.has_lost_locks():
+            raise LocksLost
+
+    def insert(
+        self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]
+    ) -> sa.CursorResult[Any]:
+        return connection.execute(insert, rows)
+
+    def insert_new(self, table: sa.Table, *key: str) -> sa.Insert:
+        return insert(table).on_conflict_do_nothing(index_elements=key)
+
+    def translate(self, error: Exception, phase: Phase) -> RecoveryError:
+        code = getattr(error, "sqlite_errorcode", 1) & 0xFF
+        if code in (BUSY, LOCKED) or self.is_retryable(error):
+            return Busy()
+        if code == READONLY:
+            return ReadOnly()
+        if code == IOERR and phase == "commit":
+            return CommitUnknown()  # The change may have reached the file before the disk failed.
+        if code in (FULL, IOERR):
+            return Unavailable("The disk is full or has failed. Nothing was changed.")
+        if code == CANTOPEN:
+            return Unavailable("The database file, or a file beside it (-wal, -shm), cannot be opened.")
+        if code in (NOTADB, CORRUPT):
+            return Misconfigured("The file is not a SQLite database, or it is damaged.")
+        if "no such table" in str(error) or "no such column" in str(error):
+            return SchemaMismatch()
+        return StatementFailed()
+
+    def is_retryable(self, error: BaseException) -> bool:
+        code = getattr(error, "sqlite_errorcode", 0)
+        return code == BUSY_SNAPSHOT or (code & 0xFF in (CORRUPT, NOTADB) and sqlite_locks.has_lost_locks())
+
+
+def _try_to_set_wal(driver: Any) -> str | None:
+    """Return the journal mode, or None if the database is busy."""
+    try:
+        return str(driver.execute("PRAGMA journal_mode = WAL").fetchone()[0])
+    except Exception as error:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF in (BUSY, LOCKED):
+            return None
+        raise
+
+
+def _check_file(connection: sa.Connection) -> None:
+    """Raise Unavailable if the file was deleted or replaced. This is once for all connections of the pool."""
+    files: LockedFiles | None = connection.info.get(FILES)
+    if files is None or not sqlite_locks.is_replaced(files):
+        return
+    error = Unavailable("The database file was deleted or replaced. Nothing was changed. Call again.")
+    pooled = connection.connection
+    with suppress(Exception):  # If the file was only moved, this makes it complete.
+        pooled.cursor().execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    sqlite_locks.remove_old_log(files)
+    connection.engine.pool._invalidate(pooled, error)
+    connection.invalidate()
+    raise error
+
+
+def _set_busy_timeout(connection: sa.Connection, seconds: float) -> None:
+    if connection.info.get(TIMEOUT) != seconds:
+        driver: Any = connection.connection.dbapi_connection
+        driver.execute(f"PRAGMA busy_timeout = {int(seconds * 1000)}")
+        connection.info[TIMEOUT] = seconds
+
+
+def _try_to_begin(driver: Any) -> bool:
+    """Begin a transaction that writes, unless another program writes now."""
+    try:
+        driver.execute("BEGIN IMMEDIATE")
+    except Exception as error:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF not in (BUSY, LOCKED):
+            raise
+        return False
+    return True
+
+
+def _then_unlock(end: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Return the dialect's COMMIT or ROLLBACK, after which the next one may write."""
+
+    def end_and_unlock(pooled: Any) -> None:
+        try:
+            end(pooled)
+        finally:
+            if not pooled.dbapi_connection.in_transaction:
+                _unlock(pooled.dbapi_connection)
+
+    return end_and_unlock
+
+
+def _unlock(driver: Any) -> None:
+    lock = _write_locks.pop(id(driver), None)
+    if lock is not None:
+        sqlite_write_lock.unlock(lock)
+
+
+def _empty_log(driver: Any, path: str) -> None:
+    """Write the whole log into the database, which somebody may copy without it. Does nothing if others use it."""
+    with suppress(Exception):
+        lock = sqlite_write_lock.lock(path, 0, lambda: True)
+        try:
+            driver.execute("PRAGMA busy_timeout = 0")
+            driver.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        finally:
+            sqlite_write_lock.unlock(lock)
+
+
+def module_of(url: sa.URL) -> ModuleType:
+    """Return the library that the URL names: Python's own sqlite3, or pysqlite3, which has a newer SQLite."""
+    module: ModuleType = sqlite3
+    if url.drivername == "sqlite+pysqlite3":
+        try:
+            from pysqlite3 import dbapi2 as module
+        except ImportError as error:
+            raise Misconfigured("sqlite+pysqlite3:// needs an extra: install recovery[sqlite].") from error
+    if module.sqlite_version_info < OLDEST:
+        raise Misconfigured(
+            f"SQLite {module.sqlite_version} is too old. Install recovery[sqlite], and use sqlite+pysqlite3://"
+        )
+    return module
+
+
+def create_file(path: Path) -> None:
+    """Create the file, readable by its owner only. An existing file is never opened: see `sqlite_locks`."""
+    try:
+        os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
+    except FileExistsError:
+        return
+    except OSError as error:
+        raise Misconfigured(f"The database file cannot be created: {error.strerror}.") from error
+
+
+def _refuse_memory(url: sa.URL) -> None:
+    text = f"{url.database or ':memory:'} {url.query}"
+    if any(sign in text for sign in (":memory:", "mode=memory", "'memory'", "memdb")):
+        raise Misconfigured("A database in memory is lost with its process. Name a file: sqlite:///file.db")

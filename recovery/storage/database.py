@@ -1,0 +1,98 @@
+"""An open database: what `Queue` and `Receiver` have in common."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Any, Self
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured, SchemaMismatch
+from recovery.storage import backends
+from recovery.storage.schema import VERSION, Tables
+from recovery.storage.settings import Settings, default_url
+from recovery.storage.transactions import Transactions
+
+
+class Database:
+    """Can be shared between threads, and used after a fork. Closes at the end of a `with` block."""
+
+    def __init__(self, engine: sa.Engine, **settings: Any) -> None:
+        """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. You dispose of it yourself."""
+        given: object = engine
+        if not isinstance(given, sa.Engine) or not backends.is_prepared(engine):
+            raise Misconfigured("Create the engine with open_engine(url), or give it to prepare_engine before its use.")
+        backends.backend_of(engine).check_engine(engine)
+        self.settings = Settings(**settings)
+        self._transactions = Transactions(engine, self.settings.busy_seconds)
+        self._owns_engine = False
+        self._transactions.read(lambda connection: check_schema(connection, self.settings.tables))
+
+    @classmethod
+    def open(cls, url: str | sa.URL | None = None, **settings: Any) -> Self:
+        """Open a database by its URL: `sqlite:///file.db` or `postgresql://user@host/database`.
+
+        Without a URL, this is the environment variable RECOVERY_URL, else `recovery.db` in the user's data folder.
+        Section 10 of the contract lists the settings. Nothing in the database is changed. Raises SchemaMismatch if
+        `recovery migrate` has to be run first.
+        """
+        engine = backends.open_engine(url or default_url(), busy_seconds=Settings(**settings).busy_seconds)
+        try:
+            database = cls(engine, **settings)
+        except BaseException:
+            engine.dispose()
+            raise
+        database._owns_engine = True
+        return database
+
+    def close(self) -> None:
+        """Close the database. Every later call raises Misconfigured."""
+        self._transactions.close()
+        if self._owns_engine:
+            self._transactions.engine.dispose()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self.close()
+
+    def _url(self) -> sa.URL:
+        return self._transactions.engine.url
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({backends.backend_of(self._transactions.engine).name})"
+
+
+def url_of(database: Database) -> str:
+    """Return the URL of an open database, with its password."""
+    return database._url().render_as_string(hide_password=False)
+
+
+def missing_columns(connection: sa.Connection, tables: Tables) -> list[str]:
+    """Name the columns that the library needs and the database does not have."""
+    inspector, missing = sa.inspect(connection), []
+    for table in tables.metadata.sorted_tables:
+        stored = inspector.get_columns(table.name) if inspector.has_table(table.name) else ()
+        names = {column["name"] for column in stored}
+        missing += [f"{table.name}.{column.name}" for column in table.columns if column.name not in names]
+    return missing
+
+
+def check_schema(connection: sa.Connection, tables: Tables) -> None:
+    """Raise SchemaMismatch or Misconfigured if this release cannot work with the database."""
+    if not sa.inspect(connection).has_table(tables.version.name):
+        raise SchemaMismatch("The tables of recovery are missing. Run: recovery migrate")
+    revisions = connection.execute(sa.select(tables.version.c.version_num)).scalars().all()
+    if len(revisions) != 1:
+        raise SchemaMismatch(f"{tables.version.name} must have one row, and has {len(revisions)}. Restore a backup.")
+    (revision,) = revisions
+    if revision < VERSION:
+        raise SchemaMismatch(
+            f"The tables have revision {revision}, and this release needs {VERSION}. Run: recovery migrate"
+        )
+    if revision > VERSION:
+        raise SchemaMismatch(
+            f"The tables have revision {revision}, and this release knows {VERSION}. Upgrade recovery."
+        )
+    backends.backend_of(connection).check_database(connection)

@@ -1,0 +1,139 @@
+"""Create or upgrade the tables: all or nothing, by any number of processes at once.
+
+The revisions are in `migrations/`. Alembic is imported only here, when it is needed.
+"""
+
+from __future__ import annotations
+
+import io
+import random
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import sqlalchemy as sa
+
+from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
+from recovery.storage import backends
+from recovery.storage.database import check_schema, missing_columns
+from recovery.storage.schema import VERSION, tables
+from recovery.storage.settings import data_folder, default_url
+from recovery.storage.transactions import Transactions
+
+if TYPE_CHECKING:
+    from alembic.config import Config
+
+WAIT_SECONDS: Final = 60.0
+"""How long to wait for another process that upgrades the same database, or for its readers."""
+NAME_TAKEN: Final = (
+    "The database already has a table or index with a name that recovery needs. Choose a table_prefix. "
+    "Nothing was changed."
+)
+
+
+def migrate(url: str | sa.URL | None = None, *, table_prefix: str = "") -> str:
+    """Create or upgrade the tables and, on SQLite, the file. Return the revision. If it raises, nothing was changed.
+
+    Without a URL, this is the database that `Queue.open()` uses.
+    """
+    upgrade(
+        url or default_url(),
+        table_prefix,
+        lambda connection: _run_alembic("upgrade", _config(table_prefix, connection=connection)),
+    )
+    return VERSION
+
+
+def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Connection], None]) -> None:
+    """Call `run_revisions` in a transaction, while no other process upgrades this database."""
+    url = backends.parse_url(url)
+    if url.database and Path(url.database).parent == data_folder():
+        data_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
+    wanted = tables(table_prefix)
+    engine = backends.open_engine(url, create=True, pool_size=1, busy_seconds=WAIT_SECONDS)
+    backend = backends.backend_of(engine)
+
+    def work(connection: sa.Connection) -> None:
+        backend.lock_for_migration(connection)
+        run_revisions(connection)
+        check_schema(connection, wanted)
+        if missing := missing_columns(connection, wanted):
+            raise SchemaMismatch(
+                f"The tables are from before release 0.1.0, and lack {missing[0]}. They cannot be upgraded. "
+                "Use an empty database, or another table_prefix."
+            )
+
+    try:
+        _prepare_database(engine)
+        _repeated_while_busy(lambda: Transactions(engine, WAIT_SECONDS).write(work, by_index=False))
+    except StatementFailed as error:
+        if "already exists" in str(error.__cause__) or "there is already" in str(error.__cause__):
+            raise Misconfigured(NAME_TAKEN) from error.__cause__
+        raise
+    finally:
+        engine.dispose()
+
+
+def _prepare_database(engine: sa.Engine) -> None:
+    backend = backends.backend_of(engine)
+    try:
+        backend.prepare_database(engine)
+    except Exception as error:
+        if backends.is_database_error(error):
+            raise backends.translate(backend, error, "work") from error
+        raise
+
+
+def migration_sql(url: str | sa.URL, *, table_prefix: str = "") -> str:
+    """Return the statements that create the tables. Connects to nothing."""
+    tables(table_prefix)
+    text = io.StringIO()
+    dialect = backends.parse_url(url).get_backend_name()
+    _run_alembic("upgrade", _config(table_prefix, text, dialect=dialect), sql=True)
+    return text.getvalue()
+
+
+def _repeated_while_busy(upgrade: Callable[[], None]) -> None:
+    """An upgrade gives up its place after short waits, because every claim waits behind it."""
+    give_up_at = time.monotonic() + WAIT_SECONDS
+    while True:
+        try:
+            upgrade()
+        except Busy:
+            if time.monotonic() > give_up_at:
+                raise
+        else:
+            return
+        time.sleep(random.uniform(0.1, 1.0))
+
+
+def _run_alembic(command_name: str, config: Config, *, sql: bool = False) -> None:
+    from alembic import command
+    from alembic.util import CommandError
+
+    try:
+        getattr(command, command_name)(config, "head", sql=sql)
+    except CommandError as error:
+        if "locate revision" in str(error):
+            raise SchemaMismatch("The tables were made by a newer release. Upgrade recovery.") from error
+        raise Misconfigured(str(error)) from error
+
+
+def _config(table_prefix: str, text: io.StringIO | None = None, **attributes: Any) -> Config:
+    from alembic.config import Config
+
+    config = Config(output_buffer=text or io.StringIO(), stdout=io.StringIO())
+    # A percent sign would be read as a placeholder.
+    config.set_main_option("script_location", str(_migrations_folder()).replace("%", "%%"))
+    config.attributes.update(attributes, table_prefix=table_prefix)
+    return config
+
+
+def _migrations_folder() -> Path:
+    """In the installed package, or beside it in a checkout."""
+    package = Path(__file__).resolve().parents[1]
+    for folder in (package / "migrations", package.parent / "migrations"):
+        if (folder / "env.py").is_file():
+            return folder
+    raise Misconfigured("The migrations are missing. Install recovery again.")

@@ -1,0 +1,269 @@
+"""The tables. The migration in `migrations/` creates them; a test compares the two.
+
+`inbox` has each message as it was received, `tasks` the state of the work, `outbox` the result and the reply. They
+refer to a message by its `number`, which is given in order of receipt.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Any, Final
+
+import sqlalchemy as sa
+from sqlalchemy.sql.elements import Grouping
+
+from recovery.errors import Misconfigured
+from recovery.model import states
+
+VERSION: Final = "0001"
+"""The revision that this release works with."""
+
+PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
+NAMING: Final = {"ck": "ck_%(table_name)s_%(constraint_name)s", "pk": "pk_%(table_name)s"}
+
+Key: Final = sa.Text().with_variant(sa.Text(collation="C"), "postgresql")
+"""Text that is compared byte by byte, whatever the locale of the database."""
+Number: Final = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
+"""SQLite counts only a primary key of the type INTEGER up by itself."""
+Seconds: Final[sa.Double[float]] = sa.Double()
+
+
+class Tables:
+    """The tables whose names begin with `prefix`."""
+
+    def __init__(self, prefix: str) -> None:
+        self.prefix = prefix
+        metadata = sa.MetaData(naming_convention=NAMING)
+        self.metadata = metadata
+        self.inbox = _inbox(metadata, prefix)
+        self.journal = _journal(metadata, prefix)
+        self.tasks = _tasks(metadata, prefix, self.journal)
+        self.outbox = _outbox(metadata, prefix, self.journal)
+        self.receipts = _receipts(metadata, prefix)
+        self.checkpoints = _checkpoints(metadata, prefix)
+        self.pauses = _pauses(metadata, prefix)
+        self.tokens = _tokens(metadata, prefix)
+        self.workers = _workers(metadata, prefix)
+        # Alembic creates and updates this one.
+        self.version = sa.Table(f"{prefix}recovery_version", sa.MetaData(), sa.Column("version_num", sa.String(32)))
+
+
+@cache
+def tables(prefix: str = "") -> Tables:
+    """Return the tables of a prefix. Raises Misconfigured."""
+    if type(prefix) is not str or not PREFIX.match(prefix):
+        raise Misconfigured(
+            "table_prefix must be empty, or have up to 24 lower-case letters, digits and _, and begin with a letter, "
+            "but not with sqlite_."
+        )
+    return Tables(prefix)
+
+
+def in_state(table: sa.Table, *names: str) -> sa.ColumnElement[bool]:
+    """Whether a row is in one of these states, written as in the partial indexes: bound parameters match none."""
+    literals: list[sa.ColumnElement[str]] = [sa.literal_column(f"'{name}'") for name in names]
+    return table.c.state == literals[0] if len(literals) == 1 else table.c.state.in_(literals)
+
+
+def is_running(tasks: sa.Table) -> sa.ColumnElement[bool]:
+    """Whether a task is running. SQLite uses the index of open tasks only if the query has its whole condition."""
+    return in_state(tasks, *states.TASK_OPEN) & in_state(tasks, states.RUNNING)
+
+
+def overdue_at(table: sa.Table) -> sa.ColumnElement[float]:
+    """When an open row has to be updated, if nobody touches it: at the end of its lease, or at its deadline."""
+    lease_until = table.c.lease_until
+    if "deadline" not in table.c:
+        return lease_until
+    return sa.case((lease_until < table.c.deadline, lease_until), else_=table.c.deadline)
+
+
+def _inbox(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """Each message as it was received. A row never changes.
+
+    `parent` and `root` are numbers, and empty for a task without a parent. Only `root` is set for its retries.
+    """
+    return sa.Table(
+        f"{prefix}inbox",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=True),
+        sa.Column("task_id", Key, nullable=False),
+        sa.Column("sender", Key, nullable=False),
+        sa.Column("message_id", Key, nullable=False),
+        sa.Column("fingerprint", Key, nullable=False),
+        sa.Column("payload", sa.Text, nullable=False),
+        sa.Column("hops", sa.Integer, nullable=False),
+        sa.Column("parent", sa.BigInteger),
+        sa.Column("root", sa.BigInteger),
+        sa.Index(f"ix_{prefix}inbox_task_id", "task_id", unique=True),
+        sa.Index(
+            f"ix_{prefix}inbox_root",
+            "root",
+            postgresql_where=sa.text("root IS NOT NULL"),
+            sqlite_where=sa.text("root IS NOT NULL"),
+        ),
+    )
+
+
+def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
+    """The state of the work on each message. `reply_to` is empty if the sender wants no reply.
+
+    `resumes` counts how often the last claim was resumed, and is -1 if it cannot be resumed any more.
+    """
+    table = sa.Table(
+        f"{prefix}tasks",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("queue", Key, nullable=False),
+        sa.Column("priority", sa.Integer, nullable=False),
+        sa.Column("max_attempts", sa.Integer, nullable=False),
+        sa.Column("received_at", Seconds, nullable=False),
+        sa.Column("deadline", Seconds, nullable=False),
+        sa.Column("reply_to", Key),
+        sa.Column("resumes", sa.Integer, nullable=False, server_default=sa.text("0")),
+        *_lease_columns(journal),
+        *_lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED),
+        sa.CheckConstraint("attempts <= max_attempts", name="attempts"),
+    )
+    claimable = (table.c.queue, table.c.priority.desc(), table.c.available_at, table.c.number)
+    _index(table, "claimable", claimable, states.PENDING)
+    _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_OPEN)  # PostgreSQL wants the parentheses.
+    return table
+
+
+def _outbox(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
+    """The reply of each ended task. `result` is canonical JSON: the result, or the reason as a string.
+
+    `failing_since` is when the first attempt at the delivery began, once one has failed.
+    """
+    table = sa.Table(
+        f"{prefix}outbox",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("result", sa.Text, nullable=False),
+        sa.Column("recipient", Key),
+        sa.Column("failing_since", Seconds),
+        *_lease_columns(journal),
+        *_lease_checks((*states.REPLY_STATES, states.KEPT), states.SENDING, (states.SENT, states.DEAD)),
+    )
+    _index(table, "claimable", (table.c.available_at, table.c.number), states.PENDING)
+    _index(table, "recipient", (table.c.recipient, table.c.available_at, table.c.number), states.PENDING)
+    _index(table, "lease", (table.c.lease_until,), states.SENDING)
+    return table
+
+
+def _journal(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The attempts that ended without ending their task or delivery. The next claim overwrites their columns.
+
+    Entries with the number 0 concern the whole database: see `first_fence`.
+    """
+    return sa.Table(
+        f"{prefix}journal",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("subject", Key, primary_key=True),
+        sa.Column("fence", sa.BigInteger, primary_key=True, autoincrement=False),
+        sa.Column("attempt", sa.Integer, nullable=False),
+        sa.Column("owner", Key, nullable=False),
+        sa.Column("claimed_at", Seconds, nullable=False),
+        sa.Column("ended_at", Seconds, nullable=False),
+        sa.Column("reason", sa.Text, nullable=False),
+    )
+
+
+def _receipts(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The replies that a receiver has stored, each with its effect applied once."""
+    return sa.Table(
+        f"{prefix}receipts",
+        metadata,
+        sa.Column("reply_id", Key, primary_key=True),
+        sa.Column("content_hash", Key, nullable=False),
+        sa.Column("payload", sa.Text, nullable=False),
+        sa.Column("received_at", Seconds, nullable=False),
+    )
+
+
+def _checkpoints(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """What the attempts at a task leave to later ones, as canonical JSON."""
+    return sa.Table(
+        f"{prefix}checkpoints",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("data", sa.Text, nullable=False),
+    )
+
+
+def _pauses(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The queues that are paused."""
+    return sa.Table(
+        f"{prefix}pauses",
+        metadata,
+        sa.Column("queue", Key, primary_key=True),
+        sa.Column("owner", Key),
+        sa.Column("reason", sa.Text),
+        sa.Column("paused_at", Seconds, nullable=False),
+    )
+
+
+def _tokens(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """Who may use the service, and for what. Only the hash of a token is stored. `rights` is a JSON object."""
+    return sa.Table(
+        f"{prefix}tokens",
+        metadata,
+        sa.Column("token_hash", Key, primary_key=True),
+        sa.Column("name", Key, nullable=False),
+        sa.Column("rights", sa.Text, nullable=False),
+        sa.Column("created_at", Seconds, nullable=False),
+        sa.Column("expires_at", Seconds),
+    )
+
+
+def _workers(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The workers, and when each was last seen. `queues` is a JSON list."""
+    return sa.Table(
+        f"{prefix}workers",
+        metadata,
+        sa.Column("owner", Key, primary_key=True),
+        sa.Column("queues", sa.Text, nullable=False),
+        sa.Column("seen_at", Seconds, nullable=False),
+    )
+
+
+def first_fence(journal: sa.Table) -> sa.ScalarSelect[int]:
+    """The number before the first fence of a new task. It grows when tasks are deleted, or a copy is restored."""
+    highest = sa.func.coalesce(sa.func.max(journal.c.fence), 0)
+    return sa.select(highest).where(journal.c.number == 0).scalar_subquery()
+
+
+def _lease_columns(journal: sa.Table) -> tuple[sa.Column[Any], ...]:
+    """What tasks and replies have in common. `owner` and `claimed_at` are those of the last claim."""
+    return (
+        sa.Column("state", Key, nullable=False),
+        sa.Column("available_at", Seconds, nullable=False),
+        sa.Column("attempts", sa.Integer, nullable=False, server_default=sa.text("0")),
+        sa.Column("fence", sa.BigInteger, nullable=False, default=first_fence(journal)),
+        sa.Column("owner", Key),
+        sa.Column("claimed_at", Seconds),
+        sa.Column("lease_until", Seconds),
+        sa.Column("ended_at", Seconds),
+        sa.Column("last_error", sa.Text),
+    )
+
+
+def _lease_checks(known: tuple[str, ...], claimed: str, ended: tuple[str, ...]) -> tuple[sa.CheckConstraint, ...]:
+    return (
+        sa.CheckConstraint(_is_one_of(known), name="state"),
+        sa.CheckConstraint(f"(state = '{claimed}') = (lease_until IS NOT NULL)", name="lease"),
+        sa.CheckConstraint(f"({_is_one_of(ended)}) = (ended_at IS NOT NULL)", name="ended"),
+    )
+
+
+def _index(table: sa.Table, name: str, columns: tuple[Any, ...], *of_states: str) -> None:
+    where = sa.text(_is_one_of(of_states))
+    sa.Index(f"ix_{table.name}_{name}", *columns, postgresql_where=where, sqlite_where=where)
+
+
+def _is_one_of(names: tuple[str, ...]) -> str:
+    quoted = ", ".join(f"'{name}'" for name in names)
+    return f"state = {quoted}" if len(names) == 1 else f"state IN ({quoted})"

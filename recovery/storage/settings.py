@@ -1,0 +1,177 @@
+"""The settings of a queue or receiver, checked when it is opened. Names end in their unit."""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import sqlalchemy as sa
+
+from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.validation import JSON_BYTES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text
+from recovery.storage.backends import BUSY_SECONDS
+from recovery.storage.clock import ManualClock
+from recovery.storage.schema import Tables, tables
+
+WEEK_SECONDS: Final = 604_800.0
+LEASE_SECONDS: Final = 60.0
+RETENTION_SECONDS: Final = 2_592_000.0
+"""30 days."""
+RETENTION_SECONDS_MIN: Final = 259_200.0
+"""3 days: an undelivered reply is tried for that long."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backoff:
+    """How long to wait after a failed attempt (clause 10.4). Times are in seconds."""
+
+    first: float
+    factor: float = 1.0
+    cap: float = WEEK_SECONDS
+    jitter: bool = False
+
+    def __post_init__(self) -> None:
+        checked_seconds(self.first, "first", 0.0, WEEK_SECONDS, Misconfigured)
+        checked_seconds(self.factor, "factor", 1.0, 1000.0, Misconfigured)
+        checked_seconds(self.cap, "cap", 0.0, WEEK_SECONDS, Misconfigured)
+        if type(self.jitter) is not bool:
+            raise Misconfigured("jitter must be True or False.")
+
+    def seconds(self, attempt: int) -> float:
+        """Return the wait after attempt number `attempt`, which counts from 1."""
+        wait = min(self.cap, self.first * self.factor ** min(attempt - 1, 64))
+        return random.uniform(wait / 2, wait) if self.jitter else wait
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """All settings (clause 10.5). Raises Misconfigured for a value out of bounds.
+
+    `principal` is the name of the program that uses the queue: it sends messages, and gets their replies.
+    """
+
+    principal: str | None = None
+    allowed_sources: Collection[str] = ()
+    operators: Collection[str] = ()
+    lease_seconds: float = LEASE_SECONDS
+    delivery_lease_seconds: float = LEASE_SECONDS
+    backoff: Backoff | float = Backoff(15, 4, 3600, jitter=True)
+    delivery_backoff: Backoff | float = Backoff(1, 2, 300, jitter=True)
+    delivery_attempts: int | None = None
+    max_hops: int = 16
+    chain_tasks_max: int = 1_000
+    json_bytes_max: int = JSON_BYTES_MAX
+    retention_seconds: float = RETENTION_SECONDS
+    busy_seconds: float = BUSY_SECONDS
+    table_prefix: str = ""
+    clock: ManualClock | None = None
+    tables: Tables = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        checked = {
+            "allowed_sources": _names(self.allowed_sources, "allowed_sources"),
+            "operators": _names(self.operators, "operators"),
+            "lease_seconds": _lease(self.lease_seconds, "lease_seconds"),
+            "delivery_lease_seconds": _lease(self.delivery_lease_seconds, "delivery_lease_seconds"),
+            "backoff": _backoff(self.backoff, "backoff"),
+            "delivery_backoff": _backoff(self.delivery_backoff, "delivery_backoff"),
+            "tables": tables(self.table_prefix),
+        }
+        for name, value in checked.items():
+            object.__setattr__(self, name, value)
+        checked_seconds(self.busy_seconds, "busy_seconds", 0.001, 600.0, Misconfigured)
+        if self.principal is not None:
+            _names([self.principal], "principal")
+        checked_seconds(self.retention_seconds, "retention_seconds", RETENTION_SECONDS_MIN, TIME_MAX, Misconfigured)
+        checked_int(self.max_hops, "max_hops", 1, 2**31 - 1, Misconfigured)
+        checked_int(self.chain_tasks_max, "chain_tasks_max", 1, 1_000_000, Misconfigured)
+        if self.delivery_attempts is not None:
+            checked_int(self.delivery_attempts, "delivery_attempts", 1, 1000, Misconfigured)
+        checked_int(self.json_bytes_max, "json_bytes_max", 1, 64 * JSON_BYTES_MAX, Misconfigured)
+        if self.clock is not None and not isinstance(self.clock, ManualClock):
+            raise Misconfigured("clock must be a ManualClock.")
+
+    def acting_principal(self, by: str | None) -> str | None:
+        """Return the name of who acts: by default, the principal of this queue."""
+        return self.principal if by is None else checked_text(by, "by")
+
+    def backoff_seconds(self, attempt: int) -> float:
+        """Return the wait before a task is claimable again after attempt number `attempt`."""
+        return _backoff(self.backoff, "backoff").seconds(attempt)
+
+    def delivery_backoff_seconds(self, attempt: int) -> float:
+        """The same for a reply."""
+        return _backoff(self.delivery_backoff, "delivery_backoff").seconds(attempt)
+
+
+def _backoff(value: object, field_name: str) -> Backoff:
+    if type(value) is Backoff:
+        return value
+    return Backoff(checked_seconds(value, field_name, 0.0, WEEK_SECONDS, Misconfigured))
+
+
+def _lease(value: object, field_name: str) -> float:
+    return checked_seconds(value, field_name, 0.001, WEEK_SECONDS, Misconfigured)
+
+
+def _names(names: object, field_name: str) -> frozenset[str]:
+    if isinstance(names, str | bytes) or not isinstance(names, Collection):
+        raise Misconfigured(f"{field_name} must be a set or list of names, not a single text.")
+    try:
+        return frozenset(checked_text(name, field_name) for name in names)
+    except InvalidEnvelope as error:
+        raise Misconfigured(str(error)) from error
+
+
+HIDDEN: Final = "RECOVERY_URL_HIDDEN"
+"""The variable by which a program finds out that a worker has started it."""
+_hidden: dict[str, str] = {}
+
+
+def hide_urls(url: str) -> None:
+    """Take URLs and the token out of the environment: programs that a handler starts must not get these secrets.
+
+    In this process, `Queue.open()` opens `url`. A `recovery` command that a handler starts has to be told a URL.
+    """
+    for name in ("RECOVERY_URL", "RECOVERY_RECEIVER_URL", "RECOVERY_TOKEN"):
+        if name in os.environ:
+            _hidden[name] = os.environ.pop(name)
+    _hidden["RECOVERY_URL"] = url
+    os.environ[HIDDEN] = "1"
+
+
+def default_url() -> str:
+    """The database that is used without a URL: RECOVERY_URL, else `recovery.db` in the user's data folder."""
+    url = os.environ.get("RECOVERY_URL") or _hidden.get("RECOVERY_URL")
+    if url is None and HIDDEN in os.environ:
+        raise Misconfigured(
+            "A worker of recovery has started this program, and hides its database from it. Send messages from the "
+            "handler itself, or name a database with --url."
+        )
+    return url or f"sqlite:///{data_folder()}/recovery.db"
+
+
+def service_token() -> str | None:
+    """The token for a service."""
+    return os.environ.get("RECOVERY_TOKEN") or _hidden.get("RECOVERY_TOKEN")
+
+
+def is_service(url: str | sa.URL) -> bool:
+    """Whether a URL is that of `recovery serve`, and not of a database."""
+    return str(url).lower().startswith(("https://", "http://"))
+
+
+def data_folder() -> Path:
+    """The folder for the files of this user. It may not exist yet."""
+    if sys.platform == "win32":
+        parent = os.environ.get("LOCALAPPDATA") or "~/AppData/Local"
+    elif sys.platform == "darwin":
+        parent = "~/Library/Application Support"
+    else:
+        parent = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
+    return Path(parent).expanduser() / "recovery"

@@ -1,0 +1,255 @@
+"""The only place that begins, commits and repeats transactions, and translates errors.
+
+`Transactions` runs work in transactions of the library, `Savepoints` in a transaction of the caller.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import time
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeVar
+from weakref import WeakSet
+
+import sqlalchemy as sa
+
+from recovery.errors import (
+    Busy,
+    CommitUnknown,
+    Fenced,
+    Misconfigured,
+    PayloadCollision,
+    RecoveryError,
+    Unavailable,
+)
+from recovery.storage import backends
+from recovery.storage.backends import BEGIN_OPTION, Begin, Phase
+
+R = TypeVar("R")
+Work = Callable[[sa.Connection], R]
+
+TRIES_MAX: Final = 5
+PAUSE_SECONDS: Final = 0.02
+
+
+class _Repeat(Exception):
+    """The transaction was rolled back, and can be repeated. `failure` is what to raise after the last try."""
+
+    def __init__(self, failure: RecoveryError) -> None:
+        super().__init__()
+        self.failure = failure
+
+
+class Transactions:
+    """Runs work in transactions of the library. Can be shared between threads, and used after a fork."""
+
+    def __init__(self, engine: sa.Engine, busy_seconds: float) -> None:
+        self.engine = engine
+        self._backend = backends.backend_of(engine)
+        self._busy_seconds = busy_seconds
+        self._is_closed = False
+        self._engines: dict[Begin, sa.Engine] = {}
+        reset_after_fork(self)
+
+    def read(self, work: Work[R]) -> R:
+        """Run work that only reads."""
+        return self._run(work, Begin(False, self._busy_seconds, self._busy_seconds), repeatable=False)
+
+    def write(
+        self,
+        work: Work[R],
+        *,
+        repeatable: bool = False,
+        by_index: bool = True,
+        row_lock_seconds: float | None = None,
+    ) -> R:
+        """Run work, and commit it. Raises an error of the contract, and then nothing was changed.
+
+        `repeatable` work is repeated if the answer to COMMIT was lost. `by_index` makes PostgreSQL prefer indexes:
+        not for work that runs statements of the caller. `row_lock_seconds` limits the wait for a locked row.
+        """
+        begin = Begin(True, self._busy_seconds, row_lock_seconds or self._busy_seconds, by_index)
+        return self._run(work, begin, repeatable=repeatable)
+
+    def _engine_for(self, begin: Begin) -> sa.Engine:
+        """Return the engine with the option for this kind of transaction."""
+        if begin not in self._engines:
+            engine = self.engine.execution_options(**{BEGIN_OPTION: begin})
+            self._engines[begin] = backends.without_row_logs(engine)
+        return self._engines[begin]
+
+    def close(self) -> None:
+        """Refuse all later calls."""
+        self._is_closed = True
+
+    def _run(self, work: Work[R], begin: Begin, *, repeatable: bool) -> R:
+        """Run one transaction, and repeat it after a deadlock or on a new connection."""
+        if self._is_closed:
+            raise Misconfigured("This Queue or Receiver is closed. Open a new one.")
+        unknown: CommitUnknown | None = None
+        give_up_at = time.monotonic() + begin.busy_seconds
+        for attempt in range(1, TRIES_MAX + 1):
+            is_last = attempt == TRIES_MAX or time.monotonic() >= give_up_at
+            try:
+                return self._once(work, begin)
+            except _Repeat as error:
+                if is_last:
+                    raise (unknown or error.failure) from error.__cause__
+            except CommitUnknown as error:
+                unknown = unknown or error
+                if is_last or not repeatable:
+                    raise unknown from unknown.__cause__
+            except RecoveryError as error:
+                # After a lost COMMIT, only an error that speaks of what is stored tells more than `unknown`.
+                if unknown is None or isinstance(error, Fenced | PayloadCollision):
+                    raise
+                raise unknown from error
+            time.sleep(random.uniform(0, PAUSE_SECONDS * 2**attempt))
+        raise AssertionError("unreachable")
+
+    def _once(self, work: Work[R], begin: Begin) -> R:
+        phase: Phase = "connect"
+        connection = None
+        try:
+            connection = self._engine_for(begin).connect()
+            phase = "begin"
+            transaction = connection.begin()  # The backend's `on_begin` sends BEGIN.
+            phase = "work"
+            answer = work(connection)
+            phase = "commit"
+            backends.allow_commit(connection)
+            transaction.commit()
+            self._backend.check_commit(connection)
+        except Exception as error:  # noqa: BLE001 - it is raised again, or translated
+            is_read = phase == "commit" and not begin.write  # Nothing is in doubt.
+            failure = self._failure(connection, error, "work" if is_read else phase)
+            raise failure from (error if backends.is_database_error(error) else error.__cause__)
+        except BaseException:
+            # Interrupted, for example by Ctrl-C: the state of the connection is unknown.
+            if connection is not None:
+                connection.invalidate()
+            raise
+        finally:
+            if connection is not None:
+                connection.close()
+        return answer
+
+    def _failure(self, connection: sa.Connection | None, error: Exception, phase: Phase) -> Exception:
+        """Roll back, and return the error to raise."""
+        if connection is None and isinstance(error, Unavailable):
+            return _Repeat(error)  # The files of SQLite were replaced while they were opened.
+        if not backends.is_database_error(error):
+            if connection is not None and not connection.closed:
+                _roll_back(connection, phase)
+            return error
+        failure = backends.translate(self._backend, error, phase)
+        if connection is None:
+            return failure
+        is_repeatable = self._backend.is_retryable(backends.original(error))
+        if is_repeatable or (phase == "begin" and isinstance(failure, Unavailable)):
+            # A restart of the server ends all connections of the pool, and a migration makes prepared statements stale.
+            self.engine.pool._invalidate(connection.connection, error)
+            connection.invalidate()
+            return _Repeat(failure)
+        if isinstance(failure, Unavailable | CommitUnknown):
+            connection.invalidate()
+        else:
+            _roll_back(connection, phase)
+        return failure
+
+    def reset(self) -> None:
+        """In a forked child: leave the parent's connections alone, and open new ones."""
+        _abandoned.append(self.engine.pool)
+        self.engine.dispose(close=False)
+
+
+class Savepoints:
+    """Runs work in a transaction of the caller, each time in a savepoint. It never commits or repeats."""
+
+    def __init__(self, connection: sa.Connection, table: sa.Table) -> None:
+        self._connection = connection
+        self._table = table
+        self._backend = self._checked_backend()
+        self._guarded(lambda: self._backend.check_caller(connection))
+
+    def read(self, work: Work[R]) -> R:
+        """Run work that only reads."""
+        return self._guarded(lambda: self._in_savepoint(work))
+
+    def write(self, work: Work[R], **_: Any) -> R:
+        """Run work. If it raises, only this work is undone. The options of `Transactions.write` do not apply."""
+
+        def locked() -> R:
+            self._backend.lock_for_writing(self._connection, self._table)
+            return self._in_savepoint(work)
+
+        return self._guarded(locked)
+
+    def _in_savepoint(self, work: Work[R]) -> R:
+        with self._connection.begin_nested():
+            return work(self._connection)
+
+    def _checked_backend(self) -> backends.Backend:
+        """Check the connection. Sends nothing."""
+        connection: object = self._connection
+        if not isinstance(connection, sa.Connection):
+            raise Misconfigured("on() takes a SQLAlchemy Connection.")
+        backends.refuse_autocommit(connection)
+        backend = backends.backend_of(connection)
+        backend.check_engine(connection.engine)
+        if not connection.in_transaction():
+            raise Misconfigured("Begin a transaction on the connection first.")
+        return backend
+
+    def _guarded(self, work: Callable[[], R]) -> R:
+        if not self._connection.in_transaction():
+            raise Misconfigured("The transaction has ended. Begin another one, and call queue.on(connection) again.")
+        if self._connection.invalidated:
+            raise Unavailable("The connection of your transaction was lost. Roll back, then run all of it again.")
+        try:
+            return work()
+        except Exception as error:
+            if not backends.is_database_error(error):
+                raise
+            if not self._connection.invalidated and not self._backend.is_intact(self._connection):
+                # The database has rolled back everything. What came next would be committed by itself.
+                self._connection.invalidate()
+            if self._backend.is_retryable(backends.original(error)):
+                backends.remove_values(error)
+                raise Busy(
+                    "The database aborted your transaction (deadlock or conflict). Roll back, then run all of it again."
+                ) from error
+            raise backends.translate(self._backend, error, "work") from error
+
+
+def _roll_back(connection: sa.Connection, phase: Phase) -> None:
+    if phase == "commit":  # After a COMMIT that failed, the driver's transaction may still be open.
+        connection.invalidate()
+        return
+    try:
+        connection.rollback()
+    except Exception:  # noqa: BLE001 - whatever it is, the connection must not return to the pool
+        connection.invalidate()
+
+
+class _ResetAfterFork(Protocol):
+    def reset(self) -> None: ...
+
+
+_after_fork: WeakSet[Any] = WeakSet()
+_abandoned: list[Any] = []
+"""Pools of the parent process. They are never closed here: that would end the parent's connections."""
+
+
+def reset_after_fork(inherited: _ResetAfterFork) -> None:
+    """Call `inherited.reset()` in every forked child, before anything else runs there."""
+    _after_fork.add(inherited)
+
+
+def _reset_all() -> None:
+    for inherited in list(_after_fork):
+        inherited.reset()
+
+
+os.register_at_fork(after_in_child=_reset_all)

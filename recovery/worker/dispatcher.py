@@ -1,0 +1,108 @@
+"""A dispatcher delivers replies to a receiver."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from recovery.errors import Fenced, RecoveryError
+from recovery.model.messages import Delivery, Dispatched
+from recovery.model.validation import NAMES_MAX
+from recovery.queue import Queue, delivery
+from recovery.repositories.outbox import ABSENT_SECONDS
+from recovery.worker.loop import NO_ANSWER, Loop
+
+
+class Dispatcher(Loop):
+    """Delivers the replies of a queue, to all or to some recipients. `report` is called after each delivery."""
+
+    def __init__(
+        self,
+        queue: Queue,
+        receiver: Any,
+        *,
+        owner: str | None = None,
+        recipients: Sequence[str] | None = None,
+        report: Callable[[Dispatched], object] = lambda _: None,
+    ) -> None:
+        delivery.check_receiver(receiver)
+        super().__init__(owner, queue.settings.clock)
+        self._queue, self._receiver = queue, receiver
+        self._recipients, self._report = recipients, report
+        self._absent: dict[str | None, float] = {}
+        self.has_failed = False
+        """Whether a reply could not be delivered for good."""
+
+    def step(self) -> bool:
+        """Deliver one reply."""
+        recipients = self._present()
+        claimed = None if recipients == [] else self._queue.claim_reply(self.owner, recipients)
+        if claimed is None:
+            return False
+        with renewed(self._queue, claimed):
+            try:
+                answer = self._receiver.accept(claimed.reply_id, claimed.payload)
+                outcome = delivery.outcome_of_answer(answer, claimed)
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - a receiver may raise anything
+                outcome = delivery.outcome_of_error(error)
+        if not outcome.reached:
+            self._absent[claimed.recipient] = self.now() + ABSENT_SECONDS
+        state = self._settle(claimed, outcome)
+        if state is not None:
+            self.has_failed |= state == "dead"
+            self._report(Dispatched(claimed.reply_id, state, outcome.duplicate))
+        return True
+
+    def has_open(self) -> bool:
+        """Whether a reply is waiting or being delivered."""
+        names = [None] if self._recipients is None else self._recipients
+        return any(
+            self._queue.replies(state=state, recipient=name, limit=1)
+            for state in ("pending", "sending")
+            for name in names
+        )
+
+    def _present(self) -> Sequence[str] | None:
+        """Return whose replies to deliver now. None stands for all."""
+        self._absent = {name: until for name, until in self._absent.items() if until > self.now()}
+        if not self._absent:
+            return self._recipients
+        names = self._queue.recipients() if self._recipients is None else self._recipients
+        return [name for name in names if name not in self._absent][:NAMES_MAX]
+
+    def _settle(self, claimed: Delivery, outcome: delivery.Outcome) -> str | None:
+        """Store the outcome. Return None if the lease has ended: then the reply is delivered again."""
+        while True:
+            try:
+                return self._queue.settle(claimed, **outcome.settled())
+            except Fenced:
+                return None
+            except NO_ANSWER as error:
+                if self.stopping:
+                    return None
+                self.pause_after(error)
+
+
+@contextmanager
+def renewed(queue: Queue, claimed: Delivery) -> Iterator[None]:
+    """Renew a delivery every third of its lease, in a thread, while the block runs."""
+    ended = threading.Event()
+
+    def renew() -> None:
+        while not ended.wait(queue.settings.delivery_lease_seconds / 3):
+            try:
+                queue.renew_reply(claimed)
+            except Fenced:
+                return
+            except RecoveryError:
+                continue  # The next renewal may still be in time.
+
+    thread = threading.Thread(target=renew, name="recovery-renew", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()

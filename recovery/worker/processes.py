@@ -1,0 +1,224 @@
+"""Run jobs in processes of their own, start them again when they die, and end them with this one.
+
+Each process leads a group, which has what it starts in turn. It gets no input, and no signal from the terminal: this
+process passes on the first one, and kills the groups at the second. If this process dies, however it dies, the others
+notice at once that the pipe from it has ended, and kill themselves.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NoReturn
+
+from recovery.errors import Misconfigured, RecoveryError
+from recovery.worker.loop import SIGNALS
+
+LOOK_SECONDS: Final = 0.05
+RESTART_SECONDS: Final = 1.0
+KILL_SECONDS: Final = 4.0
+"""How long the processes may take to end after their grace."""
+LAST_SECONDS: Final = 2.0
+"""How long it may take to give tasks back after a second signal."""
+UNUSABLE: Final = 78
+"""The exit code for a database or an option that cannot be used: to start again would not help."""
+NOTE_BYTES: Final = 4_096
+
+
+class Note:
+    """A few bytes that a process leaves behind, whatever ends it."""
+
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, NOTE_BYTES)  # Shared with the processes that are forked.
+
+    def write(self, data: bytes) -> None:
+        """Replace what is noted."""
+        self._memory[:] = data.ljust(NOTE_BYTES, b"\0")
+
+    def take(self) -> bytes:
+        """Return what was noted last, and forget it."""
+        data = self._memory[:].rstrip(b"\0")
+        self.write(b"")
+        return data
+
+
+@dataclass(eq=False)
+class Job:
+    """What one process does: it calls `run(note)`, which returns the exit code.
+
+    It is started again if it is killed or fails, and every `every_seconds`, if that is set. `after_death(note, signal)`
+    runs in a process too, if something was noted when the process died. `signal` is empty if this program has killed
+    it.
+    """
+
+    run: Callable[[Note], int]
+    after_death: Callable[[bytes, str], int] | None = None
+    every_seconds: float | None = None
+    restarts: bool = False
+    """Whether it is started again however it ends, but for what is unusable."""
+    note: Note = field(default_factory=Note)
+    start_at: float = 0.0
+    is_over: bool = False
+
+
+class Processes:
+    """Runs jobs until all are over, or a signal comes."""
+
+    def __init__(self, jobs: list[Job], *, grace_seconds: float, once: bool = False) -> None:
+        self._jobs, self._grace_seconds, self._once = jobs, grace_seconds, once
+        self._running: dict[int, Job | None] = {}
+        """The jobs by process id. None is what runs after a death."""
+        self._code = 0
+        self._refusal = ""
+        self._signal = 0
+        self._signalled_at = 0.0
+        self._must_end_at = float("inf")
+        self._is_alive = os.pipe()
+
+    def run(self) -> int:
+        """Return the highest exit code, or 130 after Ctrl-C. Raises Misconfigured if a job cannot be done at all."""
+        previous = {number: signal.signal(number, self._on_signal) for number in SIGNALS}
+        previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If ignored, exit codes are lost.
+        try:
+            while self._go_on():
+                self._reap()
+                time.sleep(LOOK_SECONDS)
+        finally:
+            self._signal_all(signal.SIGKILL)
+            for number, handler in previous.items():
+                signal.signal(number, handler)
+        if self._refusal:
+            raise Misconfigured(self._refusal)
+        return 128 + signal.SIGINT if self._signal == signal.SIGINT else self._code
+
+    def _go_on(self) -> bool:
+        """Start what is to be started. Return False when nothing is left to do."""
+        now = time.monotonic()
+        if now > self._must_end_at:
+            return False
+        if self._signal or self._refusal:
+            if now > self._signalled_at + self._grace_seconds + KILL_SECONDS:
+                self._signal_all(signal.SIGKILL)
+                self._signalled_at = now  # What runs after their death has as long.
+            return bool(self._running)
+        for job in self._jobs:
+            if not job.is_over and now >= job.start_at and job not in self._running.values():
+                self._start(job, lambda job=job: job.run(job.note))  # type: ignore[misc]
+        is_open = any(not job.is_over for job in self._jobs if job.every_seconds is None)
+        return is_open or None in self._running.values()
+
+    def _start(self, job: Job | None, work: Callable[[], int]) -> None:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        if job is None or not self._signal:
+            process_id = os.fork()
+            if process_id == 0:
+                self._be_child(work, job.note if job else Note())
+            self._running[process_id] = job
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+    def _be_child(self, work: Callable[[], int], note: Note) -> NoReturn:
+        """Work, and end the process whatever happens."""
+        code = 1
+        try:
+            os.setsid()  # Without a terminal: a program that asks there would stop the whole group.
+            for number in SIGNALS:
+                signal.signal(number, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            read_end, write_end = self._is_alive
+            os.close(write_end)
+            _kill_group_at_end(read_end)
+            threading.Thread(target=_die_with_parent, args=(read_end,), daemon=True).start()
+            code = work()
+        except RecoveryError as error:
+            note.write(str(error).encode()[:NOTE_BYTES])
+            code = UNUSABLE
+        except BaseException:  # noqa: BLE001 - the process ends here
+            traceback.print_exc()
+        finally:
+            with suppress(Exception):
+                sys.stdout.flush()
+                sys.stderr.flush()
+            os._exit(code)
+
+    def _reap(self) -> None:
+        """Look which processes have ended, and decide what follows."""
+        while self._running:
+            process_id, status = os.waitpid(-1, os.WNOHANG)
+            if process_id == 0:
+                return
+            if process_id not in self._running:
+                continue
+            job = self._running.pop(process_id)
+            code = os.waitstatus_to_exitcode(status)
+            with suppress(OSError):  # What it has started, and left behind.
+                os.killpg(process_id, signal.SIGKILL)
+            if job is not None:
+                self._after(job, code)
+
+    def _after(self, job: Job, code: int) -> None:
+        note = job.note.take()
+        if code == UNUSABLE:  # The same is true of the other jobs, and one sentence is enough.
+            self._refusal = self._refusal or note.decode(errors="replace") or "A process could not do its work."
+            self._stop()
+        elif note and job.after_death is not None:
+            after_death, name = job.after_death, signal.Signals(-code).name if code < 0 else f"exit code {code}"
+            name = "" if self._signal and code == -signal.SIGKILL else name  # Killed by this process.
+            self._start(None, lambda: after_death(note, name))
+        if job.every_seconds is not None:
+            job.start_at = time.monotonic() + job.every_seconds
+        elif code == UNUSABLE or (code in (0, 1) and not note and not job.restarts) or self._once:
+            job.is_over = True
+            self._code = max(self._code, min(abs(code), 1))
+        else:
+            job.start_at = time.monotonic() + RESTART_SECONDS
+
+    def _on_signal(self, number: int, _frame: object) -> None:
+        if not self._signal:
+            self._signal = number
+            self._stop()
+            if sys.stderr.isatty() and self._grace_seconds:
+                text = (
+                    f"\nWaiting up to {self._grace_seconds:g} s for what is running. Press Ctrl-C again to end it now."
+                )
+                print(text, file=sys.stderr, flush=True)  # noqa: T201 - for whoever has pressed it
+        elif time.monotonic() - self._signalled_at > 1:  # A terminal and `make` both send the first one.
+            self._must_end_at = min(self._must_end_at, time.monotonic() + LAST_SECONDS)
+            self._signal_all(signal.SIGKILL)
+
+    def _stop(self) -> None:
+        self._signalled_at = time.monotonic()
+        self._signal_all(signal.SIGTERM)
+
+    def _signal_all(self, number: int) -> None:
+        for process_id in list(self._running):
+            if number != signal.SIGKILL and self._running[process_id] is None:
+                continue  # It ends by itself.
+            with suppress(OSError):
+                (os.killpg if number == signal.SIGKILL else os.kill)(process_id, number)
+
+
+def _kill_group_at_end(read_end: int) -> None:
+    """Let Linux kill this group when the pipe ends: no thread can, while a handler does not let others run."""
+    if sys.platform == "linux":
+        end = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK)  # A lock of its own for each process.
+        fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpgrp())
+        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+
+
+def _die_with_parent(read_end: int) -> None:
+    """Wait until the parent's end of the pipe is closed. Nobody writes to it."""
+    os.read(read_end, 1)
+    os.killpg(0, signal.SIGKILL)

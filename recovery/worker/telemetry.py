@@ -1,0 +1,39 @@
+"""Spans for OpenTelemetry: one for each attempt, if the program has configured an SDK."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from typing import Any
+
+from recovery.model.messages import Claim
+
+
+@contextmanager
+def span(claim: Claim) -> Iterator[None]:
+    """Put a span around the call of a handler. Of an exception, it has only the class: the text may be secret."""
+    if find_spec("opentelemetry") is None:  # It comes with the extra `otel`.
+        yield
+        return
+    from opentelemetry import trace
+
+    attributes: dict[str, Any] = {
+        "messaging.system": "recovery",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": claim.queue,
+        "messaging.message.id": claim.message_id,
+        "recovery.task_id": claim.task_id,
+        "recovery.attempt": claim.attempt,
+    }
+    options: dict[str, Any] = {"record_exception": False, "set_status_on_exception": False}
+    tracer = trace.get_tracer("recovery")
+    with tracer.start_as_current_span(
+        f"process {claim.queue}", kind=trace.SpanKind.CONSUMER, attributes=attributes, **options
+    ) as current:
+        try:
+            yield
+        except BaseException as error:
+            current.set_attribute("error.type", type(error).__name__)
+            current.set_status(trace.StatusCode.ERROR)
+            raise
