@@ -1,0 +1,74 @@
+"""The methods of one transaction as coroutines. Their arguments and descriptions are those in `methods`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from operator import methodcaller
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from recovery.queue.methods import Methods
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Awaiting:
+    """Stands for a synchronous object, and calls it without blocking the event loop."""
+
+    async def _with_sync(self, call: Callable[[Any], R]) -> R:
+        """Return what `call` returns for the synchronous object."""
+        raise NotImplementedError
+
+
+def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Awaiting, P], Coroutine[Any, Any, R]]:
+    """Return a method as a coroutine function with the same arguments, result and description."""
+
+    @wraps(method)
+    async def call(self: Awaiting, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        # By name, because the queue of a service overrides the methods.
+        result: R = await self._with_sync(methodcaller(method.__name__, *args, **kwargs))
+        return result
+
+    return call
+
+
+class AsyncMethods(Awaiting):
+    """`Methods` for asyncio."""
+
+    send = awaited(Methods.send)
+    receive = awaited(Methods.receive)
+    receive_all = awaited(Methods.receive_all)
+    claim = awaited(Methods.claim)
+    claim_batch = awaited(Methods.claim_batch)
+    renew = awaited(Methods.renew)
+    resume = awaited(Methods.resume)
+    checkpoint = awaited(Methods.checkpoint)
+    finish = awaited(Methods.finish)
+    finish_batch = awaited(Methods.finish_batch)
+    fail = awaited(Methods.fail)
+    release = awaited(Methods.release)
+    cancel = awaited(Methods.cancel)
+    retry = awaited(Methods.retry)
+    pause = awaited(Methods.pause)
+    unpause = awaited(Methods.unpause)
+    claim_reply = awaited(Methods.claim_reply)
+    renew_reply = awaited(Methods.renew_reply)
+    settle = awaited(Methods.settle)
+    replay = awaited(Methods.replay)
+    task = awaited(Methods.task)
+    tasks = awaited(Methods.tasks)
+    has_open = awaited(Methods.has_open)
+    replies = awaited(Methods.replies)
+    recipients = awaited(Methods.recipients)
+    note_worker = awaited(Methods.note_worker)
+    forget_worker = awaited(Methods.forget_worker)
+    workers = awaited(Methods.workers)
+    queues = awaited(Methods.queues)
+    explain = awaited(Methods.explain)
+    create_token = awaited(Methods.create_token)
+    access = awaited(Methods.access)
+    tokens = awaited(Methods.tokens)
+    revoke_tokens = awaited(Methods.revoke_tokens)
+    doctor = awaited(Methods.doctor)
+    counts = awaited(Methods.counts)
