@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
-from importlib.util import find_spec
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from recovery.model.messages import Claim
+from recovery.model.traces import is_tracing
+
+
+def span(claim: Claim) -> AbstractContextManager[None]:
+    """Put a span around the call of a handler. Of an exception, it has only the class: the text may be secret."""
+    return _span(claim) if is_tracing() else nullcontext()
 
 
 @contextmanager
-def span(claim: Claim) -> Iterator[None]:
-    """Put a span around the call of a handler. Of an exception, it has only the class: the text may be secret."""
-    if find_spec("opentelemetry") is None:  # It comes with the extra `otel`.
-        yield
-        return
+def _span(claim: Claim) -> Iterator[None]:
     from opentelemetry import trace
 
     attributes: dict[str, Any] = {
