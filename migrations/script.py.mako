@@ -1,7 +1,8 @@
-"""${message}
+"""${message}"""
 
-Frozen: a step that was released never changes, and imports nothing of recovery.
-"""
+# A released revision never changes, so it imports nothing from recovery. Set VERSION in schema.py to its name.
+# Older processes go on if it only adds tables, indexes, and columns that may be empty or have a default.
+# Otherwise keep them out: UPDATE {prefix}recovery_version SET oldest_usable = (the oldest revision that still works).
 
 from __future__ import annotations
 
@@ -10,16 +11,12 @@ from alembic import op
 
 revision = ${repr(up_revision)}
 down_revision = ${repr(down_revision)}
-branch_labels = None
-depends_on = None
 
 
 def upgrade() -> None:
-    """The way up."""
     prefix = op.get_context().opts["table_prefix"]
     ${upgrades if upgrades else "raise NotImplementedError"}
 
 
 def downgrade() -> None:
-    """There is no way down: restore a backup instead."""
-    raise NotImplementedError("recovery's ladder only goes up; restore a backup instead.")
+    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")

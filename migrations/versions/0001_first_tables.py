@@ -1,4 +1,4 @@
-"""Create the first tables. Until release 0.1.0 this revision is edited in place, later it never changes."""
+"""Create the first tables. Like every released revision, this one never changes."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from recovery.model.messages import Reply, Task, Transition
 from recovery.operations.listing import find_task
 from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository, WorkerRepository
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK
+from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK, Kind, kind_of
 from recovery.repositories.tasks import as_task
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import is_running
@@ -168,9 +168,9 @@ def _changes(
             continue
         yield Transition(attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt, attempts))
         state = claimed
-        if attempt.reason != states.RESUMED:  # Otherwise the same worker goes on.
+        if kind_of(attempt) != Kind.RESUMED:  # Otherwise the same worker goes on.
             state = states.PENDING
-            has_expired = attempt.reason in (states.LEASE_EXPIRED, states.DELIVERY_LEASE_EXPIRED)
+            has_expired = kind_of(attempt) == Kind.LEASE_EXPIRED
             end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
             is_dead = any(after.subject == REPLAY for after in attempts[number : number + 1])
             yield Transition(attempt.ended_at, subject, claimed, states.DEAD if is_dead else state, *end)
@@ -188,8 +188,8 @@ def _changes(
 def _resumed(claim: Any, attempts: Sequence[Any]) -> str | None:
     """Say that a claim went on with the attempt before it. `claim` is a row or an entry of the journal."""
     number = claim.attempt if hasattr(claim, "attempt") else claim.attempts
-    before = [entry for entry in attempts if entry.fence < claim.fence]
-    goes_on = before and before[-1].attempt == number and before[-1].reason in (states.LEASE_EXPIRED, states.RESUMED)
+    before = [entry for entry in attempts if entry.subject == TASK and entry.fence < claim.fence]
+    goes_on = before and before[-1].attempt == number and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
     return states.RESUMED if goes_on else None
 
 

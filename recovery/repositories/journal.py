@@ -7,10 +7,12 @@ claim; `explain` puts both together.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Any, Final
 
 import sqlalchemy as sa
 
+from recovery.model import states
 from recovery.repositories.base import Repository
 
 TASK: Final = "task"
@@ -23,10 +25,36 @@ DATABASE: Final = "database"
 """The subject of entries with the number 0: tasks were deleted, or a copy was restored."""
 
 
+class Kind(StrEnum):
+    """How an attempt ended. Its reason cannot say that, because users write reasons too."""
+
+    FAILED = "failed"
+    RELEASED = "released"
+    LEASE_EXPIRED = "lease_expired"
+    RESUMED = "resumed"
+
+
+KIND_BY_REASON: Final = {
+    states.RELEASED: Kind.RELEASED,
+    states.RESTORED: Kind.RELEASED,
+    states.LEASE_EXPIRED: Kind.LEASE_EXPIRED,
+    states.DELIVERY_LEASE_EXPIRED: Kind.LEASE_EXPIRED,
+    states.RESUMED: Kind.RESUMED,
+}
+"""Only for entries without a kind, as release 2c0ea14 writes them."""
+
+
+def kind_of(entry: Any) -> str:
+    """Return how the attempt of an entry ended. A newer release may have written a kind that is not in `Kind`."""
+    return str(entry.kind or KIND_BY_REASON.get(entry.reason, Kind.FAILED))
+
+
 class JournalRepository(Repository):
     """Adds and reads attempts."""
 
-    def add(self, subject: str, rows: Sequence[Any], reason: str, *, ended_at: float | None = None) -> None:
+    def add(
+        self, subject: str, rows: Sequence[Any], reason: str, *, ended_at: float | None = None, kind: Kind = Kind.FAILED
+    ) -> None:
         """Note that the last attempt of each row ended, by default now. The rows are as they were before."""
         attempts = [
             {
@@ -38,6 +66,7 @@ class JournalRepository(Repository):
                 "claimed_at": row.claimed_at,
                 "ended_at": row.now if ended_at is None else ended_at,
                 "reason": reason,
+                "kind": kind.value,
             }
             for row in rows
         ]

@@ -18,7 +18,7 @@ from recovery.model.canonical import own_message_id
 from recovery.model.messages import Claim, Delivery
 from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import JournalRepository
+from recovery.repositories.journal import JournalRepository, Kind
 from recovery.storage import backends
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, overdue_at
@@ -115,7 +115,9 @@ class LeaseRepository(Repository):
         self.update(self.table, rows, increment=("attempts", "fence"), **claim, **values)
         return lease_until
 
-    def give_back(self, rows: Sequence[Any], available_at: float, reason: str, **values: Any) -> None:
+    def give_back(
+        self, rows: Sequence[Any], available_at: float, reason: str, kind: Kind = Kind.FAILED, **values: Any
+    ) -> None:
         """Make claimed rows pending again, and note the attempt that ended: the next claim overwrites its columns."""
         pending: dict[str, Any] = {
             "state": states.PENDING,
@@ -124,7 +126,7 @@ class LeaseRepository(Repository):
             "last_error": reason,
         }
         self.update(self.table, rows, **pending, **values)
-        JournalRepository(self.connection, self.settings).add(self.subject, rows, reason)
+        JournalRepository(self.connection, self.settings).add(self.subject, rows, reason, kind=kind)
 
     def overdue_ids(self) -> Sequence[str]:
         """Return the task ids of all overdue rows."""

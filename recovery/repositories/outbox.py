@@ -14,7 +14,7 @@ from recovery.model import states
 from recovery.model.canonical import REPLY_PREFIX, own_message_id, reply_id, reply_payload, retried_task_id, task_id
 from recovery.model.messages import Delivery, Reply
 from recovery.model.validation import checked_int, checked_names, checked_text, safe_text
-from recovery.repositories.journal import REPLAY, REPLY, JournalRepository
+from recovery.repositories.journal import REPLAY, REPLY, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state
@@ -129,15 +129,15 @@ class OutboxRepository(LeaseRepository):
 
     def update_overdue(self, rows: Sequence[Any]) -> None:
         for row in rows:
-            self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED)
+            self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED, Kind.LEASE_EXPIRED)
 
-    def _end_attempt(self, row: Any, available_at: float, error: str) -> str:
+    def _end_attempt(self, row: Any, available_at: float, error: str, kind: Kind = Kind.FAILED) -> str:
         """Try again, or give up (clause 7.10)."""
         failing_since = row.claimed_at if row.failing_since is None else row.failing_since
         attempts_max = self.settings.delivery_attempts
         if row.now - failing_since >= GIVE_UP_SECONDS if attempts_max is None else row.attempts >= attempts_max:
             return self._end(states.DEAD, row, error)
-        self.give_back([row], available_at, error, failing_since=failing_since)
+        self.give_back([row], available_at, error, kind, failing_since=failing_since)
         return states.PENDING
 
     def _end(self, state: str, row: Any, error: str | None) -> str:

@@ -34,7 +34,7 @@ from recovery.repositories.inbox import (
     make_child,
     retried,
 )
-from recovery.repositories.journal import CANCEL, RETRY, TASK, JournalRepository
+from recovery.repositories.journal import CANCEL, RETRY, TASK, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows, fenced
 from recovery.repositories.outbox import OutboxRepository
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -94,7 +94,8 @@ class TaskRepository(LeaseRepository):
         if row.state == states.RUNNING:  # Otherwise the end of the lease is in the journal already.
             has_ended = row.lease_until <= row.now
             journal = JournalRepository(self.connection, self.settings)
-            journal.add(self.subject, [row], states.LEASE_EXPIRED if has_ended else states.RESUMED)
+            kind = Kind.LEASE_EXPIRED if has_ended else Kind.RESUMED
+            journal.add(self.subject, [row], states.LEASE_EXPIRED if has_ended else states.RESUMED, kind=kind)
         lease_until = row.now + self.settings.lease_seconds
         running: dict[str, Any] = {"state": states.RUNNING, "claimed_at": row.now, "lease_until": lease_until}
         self.update(self.table, [row], increment=("fence", "resumes"), **running)
@@ -198,7 +199,9 @@ class TaskRepository(LeaseRepository):
         """Make a running task pending, without counting the attempt. One that may run only once has failed."""
         if began and row.max_attempts == 1:
             return self._end_with_reason(states.FAILED, [row], states.ATTEMPTS_EXHAUSTED)
-        self.give_back([row], row.now, reason, attempts=row.attempts - 1, resumes=NOT_RESUMABLE, **values)
+        self.give_back(
+            [row], row.now, reason, Kind.RELEASED, attempts=row.attempts - 1, resumes=NOT_RESUMABLE, **values
+        )
         return states.PENDING
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
@@ -270,7 +273,7 @@ class TaskRepository(LeaseRepository):
         self._end_with_reason(states.FAILED, exhausted, states.ATTEMPTS_EXHAUSTED)
         again = [row for row in lost if row.attempts < row.max_attempts]
         if again:
-            self.give_back(again, max(row.now for row in again), states.LEASE_EXPIRED)
+            self.give_back(again, max(row.now for row in again), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
         """Return a task or, if it was retried, its latest retry, as soon as that has ended. Changes nothing."""

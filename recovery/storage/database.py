@@ -79,20 +79,33 @@ def missing_columns(connection: sa.Connection, tables: Tables) -> list[str]:
     return missing
 
 
-def check_schema(connection: sa.Connection, tables: Tables) -> None:
-    """Raise SchemaMismatch or Misconfigured if this release cannot work with the database."""
+def stored_revision(connection: sa.Connection, tables: Tables) -> str | None:
+    """Return the revision of the tables, or None if there are none."""
     if not sa.inspect(connection).has_table(tables.version.name):
-        raise SchemaMismatch("The tables of recovery are missing. Run: recovery migrate")
+        return None
     revisions = connection.execute(sa.select(tables.version.c.version_num)).scalars().all()
-    if len(revisions) != 1:
+    if len(revisions) > 1:
         raise SchemaMismatch(f"{tables.version.name} must have one row, and has {len(revisions)}. Restore a backup.")
-    (revision,) = revisions
+    return str(revisions[0]) if revisions else None
+
+
+def check_schema(connection: sa.Connection, tables: Tables) -> None:
+    """Raise SchemaMismatch or Misconfigured if this release cannot work with the database.
+
+    The tables of a newer release say in `oldest_usable` which revision a program must know at least.
+    """
+    revision = stored_revision(connection, tables)
+    if revision is None:
+        raise SchemaMismatch("The tables of recovery are missing. Run: recovery migrate")
     if revision < VERSION:
         raise SchemaMismatch(
             f"The tables have revision {revision}, and this release needs {VERSION}. Run: recovery migrate"
         )
     if revision > VERSION:
-        raise SchemaMismatch(
-            f"The tables have revision {revision}, and this release knows {VERSION}. Upgrade recovery."
-        )
+        oldest = connection.execute(sa.select(sa.column("oldest_usable", sa.Text)).select_from(tables.version)).one()[0]
+        if oldest > VERSION:
+            raise SchemaMismatch(
+                f"The tables need a release that knows revision {oldest}, and this one knows {VERSION}. "
+                "Upgrade recovery."
+            )
     backends.backend_of(connection).check_database(connection)

@@ -16,7 +16,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
 from recovery.storage import backends
-from recovery.storage.database import check_schema, missing_columns
+from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.schema import VERSION, tables
 from recovery.storage.settings import data_folder, default_url
 from recovery.storage.transactions import Transactions
@@ -35,18 +35,18 @@ NAME_TAKEN: Final = (
 def migrate(url: str | sa.URL | None = None, *, table_prefix: str = "") -> str:
     """Create or upgrade the tables and, on SQLite, the file. Return the revision. If it raises, nothing was changed.
 
-    Without a URL, this is the database that `Queue.open()` uses.
+    Without a URL, this is the database that `Queue.open()` uses. The tables of a newer release stay as they are.
     """
-    upgrade(
-        url or default_url(),
-        table_prefix,
-        lambda connection: _run_alembic("upgrade", _config(table_prefix, connection=connection)),
-    )
-    return VERSION
+
+    def run_revisions(connection: sa.Connection) -> None:
+        if (stored_revision(connection, tables(table_prefix)) or "") < VERSION:
+            _run_alembic("upgrade", _config(table_prefix, connection=connection))
+
+    return upgrade(url or default_url(), table_prefix, run_revisions)
 
 
-def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Connection], None]) -> None:
-    """Call `run_revisions` in a transaction, while no other process upgrades this database."""
+def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Connection], None]) -> str:
+    """Call `run_revisions` in a transaction, while no other process upgrades this database. Return the revision."""
     url = backends.parse_url(url)
     if url.database and Path(url.database).parent == data_folder():
         data_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -54,19 +54,19 @@ def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Co
     engine = backends.open_engine(url, create=True, pool_size=1, busy_seconds=WAIT_SECONDS)
     backend = backends.backend_of(engine)
 
-    def work(connection: sa.Connection) -> None:
+    def work(connection: sa.Connection) -> str:
         backend.lock_for_migration(connection)
         run_revisions(connection)
-        check_schema(connection, wanted)
-        if missing := missing_columns(connection, wanted):
-            raise SchemaMismatch(
-                f"The tables are from before release 0.1.0, and lack {missing[0]}. They cannot be upgraded. "
-                "Use an empty database, or another table_prefix."
-            )
+        revision = stored_revision(connection, wanted) or ""
+        if revision >= VERSION:  # `alembic upgrade REVISION` may stop before.
+            check_schema(connection, wanted)
+            if missing := missing_columns(connection, wanted):
+                raise SchemaMismatch(f"The tables lack {missing[0]}, and cannot be upgraded. Restore a backup.")
+        return revision
 
     try:
         _prepare_database(engine)
-        _repeated_while_busy(lambda: Transactions(engine, WAIT_SECONDS).write(work, by_index=False))
+        return _repeated_while_busy(lambda: Transactions(engine, WAIT_SECONDS).write(work, by_index=False))
     except StatementFailed as error:
         if "already exists" in str(error.__cause__) or "there is already" in str(error.__cause__):
             raise Misconfigured(NAME_TAKEN) from error.__cause__
@@ -94,17 +94,15 @@ def migration_sql(url: str | sa.URL, *, table_prefix: str = "") -> str:
     return text.getvalue()
 
 
-def _repeated_while_busy(upgrade: Callable[[], None]) -> None:
+def _repeated_while_busy(upgrade: Callable[[], str]) -> str:
     """An upgrade gives up its place after short waits, because every claim waits behind it."""
     give_up_at = time.monotonic() + WAIT_SECONDS
     while True:
         try:
-            upgrade()
+            return upgrade()
         except Busy:
             if time.monotonic() > give_up_at:
                 raise
-        else:
-            return
         time.sleep(random.uniform(0.1, 1.0))
 
 

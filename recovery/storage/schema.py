@@ -1,4 +1,4 @@
-"""The tables. The migration in `migrations/` creates them; a test compares the two.
+"""The tables. The revisions in `migrations/` create them; a test compares the two.
 
 `inbox` has each message as it was received, `tasks` the state of the work, `outbox` the result and the reply. They
 refer to a message by its `number`, which is given in order of receipt.
@@ -16,8 +16,8 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0001"
-"""The revision that this release works with."""
+VERSION: Final = "0003"
+"""The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
 NAMING: Final = {"ck": "ck_%(table_name)s_%(constraint_name)s", "pk": "pk_%(table_name)s"}
@@ -45,7 +45,7 @@ class Tables:
         self.pauses = _pauses(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
         self.workers = _workers(metadata, prefix)
-        # Alembic creates and updates this one.
+        # Alembic creates and updates this one. `check_schema` explains its second column.
         self.version = sa.Table(f"{prefix}recovery_version", sa.MetaData(), sa.Column("version_num", sa.String(32)))
 
 
@@ -156,7 +156,8 @@ def _outbox(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
 def _journal(metadata: sa.MetaData, prefix: str) -> sa.Table:
     """The attempts that ended without ending their task or delivery. The next claim overwrites their columns.
 
-    Entries with the number 0 concern the whole database: see `first_fence`.
+    Entries with the number 0 concern the whole database: see `first_fence`. `kind` says how an attempt ended, and is
+    empty in entries of release 2c0ea14.
     """
     return sa.Table(
         f"{prefix}journal",
@@ -169,6 +170,7 @@ def _journal(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("claimed_at", Seconds, nullable=False),
         sa.Column("ended_at", Seconds, nullable=False),
         sa.Column("reason", sa.Text, nullable=False),
+        sa.Column("kind", Key),
     )
 
 

@@ -76,7 +76,10 @@ def test_9_2_missing_tables(empty_url, tmp_path, kind):
 def test_9_2_another_version(database_url, engine, unchanged, version, advice):
     """Tables that are too old or too new are refused, each with what to do, and stay as they are."""
     with engine.begin() as connection:
-        connection.execute(sa.text("UPDATE recovery_version SET version_num = :version"), {"version": version})
+        connection.execute(
+            sa.text("UPDATE recovery_version SET version_num = :version, oldest_usable = :version"),
+            {"version": version},
+        )
     for kind in (Queue, Receiver):
         with unchanged(), pytest.raises(SchemaMismatch, match=advice):
             kind.open(database_url)

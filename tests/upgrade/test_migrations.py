@@ -94,6 +94,15 @@ def test_9_1_alembic_upgrade_head(engine, empty_url, migrated_catalog):
     assert catalog(engine) == migrated_catalog
 
 
+def test_9_1_alembic_stops_at_a_revision(engine, empty_url, migrated_catalog):
+    """The rest can follow later."""
+    alembic("-x", f"url={empty_url}", "upgrade", "0001")
+    with pytest.raises(SchemaMismatch, match=r"revision 0001.*recovery migrate"):
+        Queue.open(empty_url)
+    migrate(empty_url)
+    assert catalog(engine) == migrated_catalog
+
+
 @pytest.mark.parametrize("command", ["alembic", "recovery"])
 def test_9_1_sql(engine, empty_url, migrated_catalog, command):
     """The printed statements create the same tables. Nothing is changed when they are printed."""
@@ -148,13 +157,12 @@ def test_9_1_a_name_that_is_taken(engine, empty_url, kind):
 @pytest.mark.parametrize(
     ("change", "advice"),
     [
-        ("UPDATE recovery_version SET version_num = '9999'", "Upgrade recovery"),
         ("DROP TABLE recovery_version", "table_prefix"),
         ("DROP TABLE tokens", "cannot be upgraded"),
     ],
 )
 def test_9_1_a_version_that_is_not_known(database_url, change, advice):
-    """Tables of a newer release, or without a clear version, are refused and stay as they are."""
+    """Tables that are incomplete, or without a clear version, are refused and stay as they are."""
     engine = open_engine(database_url)
     run(engine, change)
     before = catalog(engine)
