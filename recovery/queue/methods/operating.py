@@ -1,0 +1,69 @@
+"""Cancel and retry tasks, pause queues, and manage the tokens of the service."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from recovery.model.messages import Access, Ack, Actor
+from recovery.queue.methods.base import MethodsBase
+from recovery.repositories.inbox import EXPIRES_IN
+
+
+class Operating(MethodsBase):
+    """The methods for operators."""
+
+    def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
+        """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
+
+        `by` and `why` are recorded. For a task that was retried, this cancels the latest retry.
+        """
+        return self._runner.write(lambda connection: self._tasks(connection).cancel(task_id, by, why))
+
+    def retry(self, task_id: str, by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN) -> Ack:
+        """Do the work of a task again that has failed, was cancelled or has expired, in a new task.
+
+        The new task can be claimed at once, and has the same payload, queue, priority and attempts. `expires_in` is the
+        time until its deadline, in seconds. If it is already open, nothing is changed, and `duplicate` is true. Raises
+        NotFound for an unknown id, and WrongState if the task is done or came through too many agents.
+        """
+        return self._runner.write(lambda connection: self._tasks(connection).retry(task_id, by, why, expires_in))
+
+    def pause(self, queue: str, by: str | None = None, why: str | None = None) -> None:
+        """Let no task of a queue be claimed until `unpause`. Running tasks go on. `by` and `why` are recorded."""
+        by = self.settings.acting_principal(by)
+        self._runner.write(lambda connection: self._workers(connection).pause(queue, by, why))
+
+    def unpause(self, queue: str, by: str | None = None) -> bool:
+        """Let tasks of a queue be claimed again. Return False if it was not paused."""
+        self.settings.acting_principal(by)
+        return self._runner.write(lambda connection: self._workers(connection).unpause(queue))
+
+    def create_token(
+        self,
+        name: str,
+        *,
+        sends_to: Sequence[str] = (),
+        works_on: Sequence[str] = (),
+        operates: bool = False,
+        expires_in: float | None = None,
+    ) -> str:
+        """Return a new token for the service. It is not stored, and cannot be shown again.
+
+        With it, the principal `name` can send tasks to some queues, work on some, and, if it operates, act on the tasks
+        of others.
+        """
+        return self._runner.write(
+            lambda connection: self._tokens(connection).create(name, sends_to, works_on, operates, expires_in)
+        )
+
+    def access(self, token: str) -> Access | None:
+        """Return what a token allows, or None if it is unknown, revoked or expired."""
+        return self._runner.read(lambda connection: self._tokens(connection).find(token))
+
+    def tokens(self) -> list[Access]:
+        """List what all tokens allow."""
+        return self._runner.read(lambda connection: self._tokens(connection).all())
+
+    def revoke_tokens(self, name: str) -> int:
+        """Make all tokens of a name invalid, or the one with this `token_id`, and return their number."""
+        return self._runner.write(lambda connection: self._tokens(connection).revoke(name))

@@ -1,0 +1,88 @@
+"""Find, list, count and explain. Nothing is changed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any
+
+from recovery.model.messages import DEFAULT_QUEUES, QueueStatus, Task, WorkerStatus
+from recovery.operations.doctor import Finding, examine
+from recovery.operations.explain import Counts, Explanation, count, explain
+from recovery.operations.listing import list_queues, list_tasks
+from recovery.queue.methods.base import MethodsBase
+
+
+class Reading(MethodsBase):
+    """The methods for readers."""
+
+    def task(self, task_id: str) -> Task | None:
+        """Return a task, or None for an unknown id."""
+        return self._runner.read(lambda connection: self._tasks(connection).task(task_id))
+
+    def tasks(
+        self,
+        *,
+        state: str | None = None,
+        queue: str | None = None,
+        sender: str | None = None,
+        root: str | None = None,
+        message_id: str | None = None,
+        since: float | datetime | None = None,
+        until: float | datetime | None = None,
+        newest: bool = True,
+        limit: int = 100,
+        after: Task | None = None,
+    ) -> list[Task]:
+        """List up to 1,000 tasks, the newest first.
+
+        `root` is the id of a task: then its whole chain is listed. `message_id` is a part of the sender's id. `since`
+        and `until` are times of receipt. For the next page, set `after` to the last task of this one.
+        """
+        wanted: dict[str, Any] = {
+            "state": state,
+            "queue": queue,
+            "sender": sender,
+            "root": root,
+            "message_id": message_id,
+            "since": since,
+            "until": until,
+            "newest": newest,
+            "limit": limit,
+            "after": after,
+        }
+        return self._list(wanted)
+
+    def _list(self, wanted: dict[str, Any]) -> list[Task]:
+        return self._runner.read(lambda connection: list_tasks(connection, self.settings, **wanted))
+
+    def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
+        """Whether any task of these queues is pending or running."""
+        return self._runner.read(lambda connection: self._tasks(connection).has_open(queues))
+
+    def workers(self) -> list[WorkerStatus]:
+        """List the workers of the last hour."""
+        return self._runner.read(lambda connection: self._workers(connection).seen())
+
+    def queues(self, *, with_ended: bool = True) -> list[QueueStatus]:
+        """List all queues that have tasks or are paused, and count their tasks.
+
+        Without `with_ended`, only open tasks count. With millions of tasks that is much faster.
+        """
+        return self._runner.read(lambda connection: list_queues(connection, self.settings, with_ended=with_ended))
+
+    def explain(self, task_id: str) -> Explanation:
+        """Return the story of a task. Print it to read it.
+
+        `task_id` may also be 8 or more first characters of the id, or the message id. Raises NotFound unless exactly
+        one task matches.
+        """
+        return self._runner.read(lambda connection: explain(connection, self.settings, task_id))
+
+    def doctor(self) -> list[Finding]:
+        """Look for what is wrong with the database, and say how to repair it. Nothing is changed."""
+        return self._runner.read(lambda connection: list(examine(connection, self.settings)))
+
+    def counts(self) -> Counts:
+        """Return the numbers of messages, tasks and replies by state."""
+        return self._runner.read(lambda connection: count(connection, self.settings))

@@ -1,0 +1,83 @@
+"""Store messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+from typing import Any
+
+import sqlalchemy as sa
+
+from recovery.model.messages import SENDER, Ack, AuthContext, Claim, Envelope, ReplyTo
+from recovery.queue.methods.base import MethodsBase, limited
+from recovery.repositories import InboxRepository
+from recovery.repositories.inbox import NewMessage, checked_message, own_message
+
+
+class Sending(MethodsBase):
+    """The methods for senders."""
+
+    def send(
+        self,
+        to: str,
+        payload: dict[str, Any],
+        *,
+        message_id: str | None = None,
+        deadline: float | datetime | None = None,
+        expires_in: float | None = None,
+        delay: float | None = None,
+        run_at: float | datetime | None = None,
+        priority: int = 0,
+        max_attempts: int = 3,
+        reply_to: ReplyTo = SENDER,
+        parent: Claim | None = None,
+    ) -> Ack:
+        """Store a message for the queue `to`, from the principal of this queue. It is durable when this returns.
+
+        With a `message_id` of your own you can send it again if you are not sure: that changes nothing, and returns
+        `duplicate=True`. With a claim as `parent`, the new task stands below the claimed one. `Envelope` describes the
+        other arguments. Raises InvalidEnvelope, PayloadCollision, Fenced if the parent's claim is not valid any more,
+        or Misconfigured if the queue was opened without a principal.
+        """
+        fields: dict[str, Any] = {
+            "message_id": message_id,
+            "deadline": deadline,
+            "expires_in": expires_in,
+            "delay": delay,
+            "run_at": run_at,
+            "priority": priority,
+            "max_attempts": max_attempts,
+            "reply_to": reply_to,
+        }
+        return self._receive_below(own_message(to, payload, self.settings, **fields), parent)
+
+    def receive(self, envelope: Envelope, auth: AuthContext, *, parent: Claim | None = None) -> Ack:
+        """Store a message from a program that you have authenticated. It is durable when this returns.
+
+        The same message again changes nothing, and returns `duplicate=True`. Raises InvalidEnvelope, Unauthorized or
+        PayloadCollision.
+        """
+        return self._receive_below(checked_message(envelope, auth, self.settings), parent)
+
+    def receive_all(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
+        """Store up to 10,000 messages in one transaction: all or none."""
+        messages = [checked_message(envelope, auth, self.settings) for envelope in limited(envelopes, "envelopes")]
+        return self._receive(messages)
+
+    def _receive(self, messages: Sequence[NewMessage], row_lock_seconds: float | None = None) -> list[Ack]:
+        def receive(connection: sa.Connection) -> list[Ack]:
+            return InboxRepository(connection, self.settings).receive(messages)
+
+        return self._runner.write(receive, repeatable=True, row_lock_seconds=row_lock_seconds)
+
+    def _receive_below(self, message: NewMessage, parent: Claim | None) -> Ack:
+        """Store one message, perhaps as the child of a claimed task."""
+        if parent is None:
+            return self._receive_one(message)
+        return self._runner.write(
+            lambda connection: self._tasks(connection).receive_child(message, parent), repeatable=True
+        )
+
+    def _receive_one(self, message: NewMessage) -> Ack:
+        """`Queue` overrides this: there, threads share a transaction."""
+        return self._receive([message])[0]
