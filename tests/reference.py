@@ -13,6 +13,10 @@ This is what `recovery serve` offers. [Programs on other machines](service.md) s
 `/openapi.json` has the same. Every request needs the header `Authorization: Bearer TOKEN`. Times are seconds since the
 epoch.
 
+Ignore fields of an answer that you do not know: later releases add some. Send the header `Recovery-Protocol: 2`, and
+the service refuses an unknown field or parameter by name, except inside `claim` and `parent`. Without the header, only
+messages are checked so, and Python's `urllib` gets only the fields of release 2c0ea14, whose client used it.
+
 Errors are `application/problem+json`, with the fields of a [Problem](#problem). The status says what to do:
 """
 

@@ -28,6 +28,7 @@ from recovery.http.requests import (
     number_of,
     owner_prefix,
     read_json,
+    refuse_unknown_fields,
     wait_seconds,
 )
 from recovery.http.service import Service, actor, check_may_send, checked_visible, remember, visible_part
@@ -36,6 +37,7 @@ from recovery.model.states import TASK_ENDED
 from recovery.model.validation import BATCH_MAX, checked_int, checked_text
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
+from recovery.remote.protocol import FIRST_ROUTES, PROTOCOL, PROTOCOL_HEADER, Shape, is_first_client, trim_to_shape
 from recovery.repositories.inbox import EXPIRES_IN
 from recovery.worker import NOTE_SECONDS
 
@@ -55,6 +57,7 @@ class Api:
 
     def __init__(self, service: Service) -> None:
         self._service, self._call = service, service.call
+        self._description = document()
         self._reads, self._claims = asyncio.Semaphore(LOOKS_MAX), asyncio.Semaphore(LOOKS_MAX)
         self._worked: dict[str, dict[str, float]] = {}
         """When each worker has last asked for tasks of each queue."""
@@ -73,7 +76,7 @@ class Api:
             "/workers/{worker}": {"PUT": self.note_worker, "DELETE": self.forget_worker},
             **{f"/claims/{verb}": {"POST": partial(self.use_claim, verb)} for verb in VERBS},
         }
-        description = document()
+        description = self._description
         described = {path: {method.upper() for method in methods} for path, methods in description["paths"].items()}
         assert described == {f"/v1{path}": methods.keys() for path, methods in works.items()}
 
@@ -83,18 +86,25 @@ class Api:
         return [
             Route("/openapi.json", openapi),
             *(
-                Route(f"/v1{path.replace('}', ':path}')}", self._guarded(methods), methods=list(methods))
+                Route(f"/v1{path.replace('}', ':path}')}", self._guarded(path, methods), methods=list(methods))
                 for path, methods in works.items()
             ),
         ]
 
-    def _guarded(self, works: dict[str, Work]) -> Callable[[Request], Awaitable[Response]]:
+    def _guarded(self, path: str, works: dict[str, Work]) -> Callable[[Request], Awaitable[Response]]:
         """Answer only who has a token, and every error as a problem."""
+        operations = self._description["paths"][f"/v1{path}"]
 
         async def answer(request: Request) -> Response:
             try:
-                work = works["GET" if request.method == "HEAD" else request.method]
-                return await work(request, await self._access(request))
+                method = "GET" if request.method == "HEAD" else request.method
+                access = await self._access(request)
+                if PROTOCOL_HEADER in request.headers:
+                    refuse_unknown_fields(request, operations[method.lower()])
+                response = await works[method](request, access)
+                if is_first_client(request.headers) and (route := FIRST_ROUTES.get(f"{method} {path}")):
+                    return await self._call(in_shape, response, route[1])
+                return response
             except (Problem, RecoveryError) as error:
                 return problem_of(error).response()
             except ClientDisconnect:
@@ -265,7 +275,14 @@ class Api:
         """Return what the token allows, and the limits that a worker has to know."""
         settings = self._service.queue.settings
         limits = {"lease_seconds": settings.lease_seconds, "json_bytes_max": settings.json_bytes_max}
-        return Answer(asdict(access) | limits | {"request_bytes_max": BODY_BYTES_MAX})
+        return Answer(asdict(access) | limits | {"request_bytes_max": BODY_BYTES_MAX, "protocol": PROTOCOL})
+
+
+def in_shape(response: Response, shape: Shape) -> Response:
+    """Return an answer with only the fields that an old client knows."""
+    if not response.body:
+        return response
+    return Answer(trim_to_shape(json.loads(bytes(response.body)), shape), response.status_code)
 
 
 def check_may_work(names: Sequence[Any], access: Access) -> None:

@@ -134,6 +134,7 @@ def schemas() -> dict[str, Any]:
         "lease_seconds": NUMBER,
         "json_bytes_max": {"type": "integer"},
         "request_bytes_max": {"type": "integer"},
+        "protocol": INTEGER,
     }
     return {
         "Message": fields(must, sent | OPTIONS) | {"additionalProperties": False, "example": example},

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+from collections.abc import Container, Iterable
 from dataclasses import fields
 from typing import Any, Final, TypeVar
 
@@ -53,7 +54,27 @@ async def read_json(request: Request, default: Any = None) -> Any:
         raise Problem(400, "The body is not valid JSON.") from error
     if default is not None and not isinstance(body, dict):
         raise Problem(422, "The body must be a JSON object.")
+    if isinstance(body, dict) and hasattr(request.state, "body_fields"):
+        check_names(body, request.state.body_fields)
     return body
+
+
+def refuse_unknown_fields(request: Request, operation: dict[str, Any]) -> None:
+    """Refuse what a route's OpenAPI description lacks: parameters now, and fields when the body is read."""
+    parameters = {parameter["name"] for parameter in operation["parameters"] if parameter["in"] == "query"}
+    check_names(request.query_params, parameters, "parameter")
+    if "requestBody" in operation:
+        schema = operation["requestBody"]["content"]["application/json"]["schema"]
+        if "properties" in schema:  # Messages are checked one by one, for every client.
+            request.state.body_fields = schema["properties"]
+
+
+def check_names(names: Iterable[str], allowed: Container[str], kind: str = "field") -> None:
+    """Raise Problem for the first name that is not allowed."""
+    for name in names:
+        if name not in allowed:
+            remedy = "Check its spelling in /openapi.json, or upgrade the service."
+            raise Problem(422, f"The service has no {kind} {name[:100]!r} here. {remedy}", name[:100])
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
@@ -65,9 +86,7 @@ def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[s
     if item["to"] not in access.sends_to:
         raise Problem(403, "This token may not send to this queue.", "to")
     rest = {name: value for name, value in item.items() if name != "to"}
-    for name in rest:
-        if name not in allowed:
-            raise Problem(422, "There is no such field. See /openapi.json", name[:100])
+    check_names(rest, allowed)
     if rest.get("reply_to") not in (None, access.name):
         raise Problem(403, "The reply can go to the sender, or to nobody (null).", "reply_to")
     return rest

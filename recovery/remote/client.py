@@ -17,6 +17,7 @@ import sqlalchemy as sa
 
 from recovery import errors
 from recovery.model.messages import Claim
+from recovery.remote.protocol import PROTOCOL, PROTOCOL_HEADER
 from recovery.storage.backends import BUSY_SECONDS
 from recovery.storage.settings import service_token
 
@@ -53,6 +54,7 @@ class Client:
         self.bytes_max = 0
         """How much a request may have, if that is known."""
         self._headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        self._headers[PROTOCOL_HEADER] = str(PROTOCOL)
         # On macOS, a forked process must not ask the system for its proxies.
         proxies = urllib.request.ProxyHandler(urllib.request.getproxies_environment())
         self._opener = urllib.request.build_opener(proxies, _NoRedirects)

@@ -6,13 +6,13 @@ import json
 import re
 import time
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import fields, replace
 from typing import Any, Final
-from urllib.parse import urlencode
+from urllib.parse import parse_qs, urlencode
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured, NotFound, Unauthorized
+from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, Unauthorized
 from recovery.model.messages import (
     DEFAULT_QUEUES,
     Ack,
@@ -21,9 +21,7 @@ from recovery.model.messages import (
     Claim,
     Message,
     QueueStatus,
-    Reply,
     Task,
-    Transition,
 )
 from recovery.model.states import TASK_ENDED
 from recovery.model.validation import (
@@ -39,6 +37,7 @@ from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.remote.client import Client, in_path
+from recovery.remote.protocol import from_json, missing_in_first_service
 from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
 from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
 from recovery.storage.settings import Settings
@@ -54,6 +53,7 @@ class RemoteQueue(Queue):
     """A `Queue` whose methods call the service. Those that the service does not have raise Misconfigured."""
 
     _is_closed = False
+    _is_first_service = False
 
     def __init__(self, url: sa.URL, **settings: Any) -> None:
         self._client = Client(url)
@@ -62,6 +62,7 @@ class RemoteQueue(Queue):
         except NotFound as error:
             raise Misconfigured("This is not the URL of the service. Leave out the path.") from error
         self._client.bytes_max = token["request_bytes_max"]
+        self._is_first_service = "protocol" not in token
         self._works_on = None if token["operates"] else set(token["works_on"])
         name = token["name"]
         if settings.pop("principal", None) not in (None, name):
@@ -86,7 +87,19 @@ class RemoteQueue(Queue):
     def _call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         if self._is_closed:
             raise Misconfigured("This Queue is closed. Open a new one.")
+        if self._is_first_service:
+            self._check_offered(method, path, body)
         return self._client.call(method, path, body, **options)
+
+    def _check_offered(self, method: str, path: str, body: Any) -> None:
+        """Refuse what the service of 2c0ea14 would ignore in silence."""
+        route, _, query = path.partition("?")
+        missing = missing_in_first_service(method, route, [*parse_qs(query), *(body if type(body) is dict else ())])
+        if missing is None:
+            return
+        self._is_first_service = "protocol" not in self._client.call("GET", "/token")  # It may be upgraded by now.
+        if self._is_first_service:
+            raise InvalidEnvelope(f"The service is too old for {missing}. Upgrade the service.", field=missing)
 
     def _receive_below(self, message: NewMessage, parent: Claim | None) -> Ack:
         body = _message_body(message)
@@ -103,13 +116,13 @@ class RemoteQueue(Queue):
         first, *others = checked_names(queues, "queues")
         path = f"/queues/{in_path(first)}/claim?{urlencode([('also', name) for name in others])}"
         claim = self._call("POST", path, {"worker": _worker(owner)})
-        return None if claim is None else Claim(**claim)
+        return None if claim is None else from_json(Claim, claim)
 
     def renew(self, claim: Claim) -> Claim:
-        return replace(claim, **self._use("renew", claim, repeatable=True))
+        return _renewed(claim, self._use("renew", claim, repeatable=True))
 
     def resume(self, claim: Claim) -> Claim:
-        return replace(claim, **self._use("resume", claim, repeatable=True))
+        return _renewed(claim, self._use("resume", claim, repeatable=True))
 
     def checkpoint(self, claim: Claim, data: Any) -> None:
         checked_checkpoint(claim, data)
@@ -152,7 +165,7 @@ class RemoteQueue(Queue):
 
     def task(self, task_id: str) -> Task | None:
         try:
-            return _task(self._call("GET", f"/tasks/{_checked_task_id(task_id)}"))
+            return from_json(Task, self._call("GET", f"/tasks/{_checked_task_id(task_id)}"))
         except NotFound:
             return None
 
@@ -170,7 +183,7 @@ class RemoteQueue(Queue):
             page = self._call("GET", f"/tasks?{urlencode(query)}")
             if not page:
                 break
-            tasks += map(_task, page)
+            tasks += (from_json(Task, task) for task in page)
         return tasks
 
     def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
@@ -187,20 +200,17 @@ class RemoteQueue(Queue):
         self._check_actor(by)
         path = f"/tasks/{_checked_task_id(task_id)}?wait={wait_seconds:.3f}"
         answer = self._call("GET", path, task_id=task_id, wait_seconds=wait_seconds)
-        return _task(answer) if answer["state"] in TASK_ENDED else None
+        return from_json(Task, answer) if answer["state"] in TASK_ENDED else None
 
     def explain(self, task_id: str) -> Explanation:
         if not is_text_key(task_id):
             raise NotFound(task_id)
         answer = self._call("GET", f"/explanations/{in_path(task_id)}", task_id=task_id)
-        answer["task"] = _task(answer["task"])
-        answer["reply"] = None if answer["reply"] is None else Reply(**answer["reply"])
-        answer["timeline"] = tuple(Transition(**change) for change in answer["timeline"])
-        return Explanation(**answer)
+        return from_json(Explanation, answer)
 
     def queues(self, *, with_ended: bool = True) -> list[QueueStatus]:
         answer = self._call("GET", f"/queues?ended={str(with_ended).lower()}")
-        return [QueueStatus(**status) for status in answer]
+        return [from_json(QueueStatus, status) for status in answer]
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         names = checked_names(queues, "queues")
@@ -257,5 +267,5 @@ def _following_body(message: NewMessage) -> dict[str, Any]:
     return {"to": message.queue, "payload": json.loads(message.payload), **body}
 
 
-def _task(answer: dict[str, Any]) -> Task:
-    return Task(task_id=answer.pop("task"), **answer)
+def _renewed(claim: Claim, answer: dict[str, Any]) -> Claim:
+    return replace(claim, **{field.name: answer[field.name] for field in fields(Claim) if field.name in answer})

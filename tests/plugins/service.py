@@ -2,6 +2,8 @@
 
 import http.client
 import json
+import socket
+import threading
 from contextlib import closing, suppress
 
 from tests.plugins.commands import living, wait_for
@@ -47,3 +49,32 @@ class Api:
             connection.request("GET" if form is None else "POST", path, form, headers)
             answer = connection.getresponse()
             return answer.status, answer.read().decode(), {name.lower(): value for name, value in answer.getheaders()}
+
+
+class ApiInThread(Api):
+    """The service in this process, where it starts at once. Use it in a `with` statement."""
+
+    def __init__(self, database_url, wrap=lambda app: app, **settings):
+        import uvicorn
+
+        from recovery.http import api, page, service
+
+        listener = socket.create_server(("127.0.0.1", 0))
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.port = listener.getsockname()[1]
+        self.url = f"http://127.0.0.1:{self.port}"
+        served = service.Service(database_url, "", **settings)
+        self.queue = served.queue
+        app = served.app([*api.Api(served).routes(), *page.Page(served).routes()], ["127.0.0.1", "localhost"])
+        self._server = uvicorn.Server(uvicorn.Config(wrap(app), log_config=None, ws="none"))
+        served.is_ending = lambda: self._server.should_exit
+        self._thread = threading.Thread(target=self._server.run, args=([listener],))
+
+    def __enter__(self):
+        self._thread.start()
+        wait_for(lambda: self._server.started)
+        return self
+
+    def __exit__(self, *_):
+        self._server.should_exit = True
+        self._thread.join()

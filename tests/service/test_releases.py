@@ -1,0 +1,142 @@
+"""Clients and services of different releases work together (6.11)."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from recovery import InvalidEnvelope, Queue
+from tests.plugins.commands import ROOT, Command, on_sqlite
+from tests.plugins.service import Api, ApiInThread
+
+ANNOUNCED = {"Recovery-Protocol": "2"}
+EVERY_CALL = """
+from recovery import Message, Queue
+with Queue.open(url) as queue:
+    task_id = queue.send("code", {"n": 1}, priority=2).task_id
+    queue.note_worker("w", ["code"])
+    assert queue.release(queue.claim("w", ["code"])) == "pending"
+    claim = queue.resume(queue.renew(queue.claim("w", ["code"])))
+    queue.checkpoint(claim, 1)
+    queue.finish(claim, {"sum": 5}, then=[Message("code", {})])
+    assert queue.wait(task_id, 60).result == queue.task(task_id).result == {"sum": 5}
+    assert queue.explain(task_id).reply.status == "done" and "done" in str(queue.explain(task_id))
+    claim = queue.claim("w", ["code"])
+    assert queue.fail(claim, "no", retryable=False) == "failed"
+    assert queue.cancel(queue.retry(claim.task_id, why="again").task_id)
+    assert [task.state for task in queue.tasks(queue="code")] == ["cancelled", "failed", "done"]
+    assert queue.queues()[0].ended == 3
+    queue.forget_worker("w")
+"""
+
+
+def with_new_field(value):
+    if isinstance(value, list):
+        return list(map(with_new_field, value))
+    if not isinstance(value, dict):
+        return value
+    own = ("payload", "result", "checkpoint")
+    return {name: item if name in own else with_new_field(item) for name, item in value.items()} | {"of_tomorrow": 1}
+
+
+def newer(app):
+    """Add a field to every object of every answer."""
+
+    async def wrapped(scope, receive, send):
+        async def send_more(event):
+            if event["type"] == "http.response.start":
+                event["headers"] = [header for header in event["headers"] if header[0] != b"content-length"]
+            elif event.get("body"):
+                event["body"] = json.dumps(with_new_field(json.loads(event["body"]))).encode()
+            await send(event)
+
+        await app(scope, receive, send_more)
+
+    return wrapped
+
+
+def older(app):
+    """Answer everybody as the client of 2c0ea14 is answered."""
+
+    async def wrapped(scope, receive, send):
+        kept = [header for header in scope.get("headers", ()) if header[0] not in (b"recovery-protocol", b"user-agent")]
+        await app(scope | {"headers": [*kept, (b"user-agent", b"Python-urllib/3.11")]}, receive, send)
+
+    return wrapped
+
+
+@on_sqlite
+@pytest.mark.parametrize("release", [newer, older])
+def test_6_11_answers_have_more_or_fewer_fields(database_url, token, release):
+    """A field that is added to a dataclass needs a default, or this fails."""
+    with ApiInThread(database_url, release) as api:
+        exec(EVERY_CALL, {"url": api.url})
+
+
+@on_sqlite
+def test_6_11_nothing_is_sent_that_an_old_service_would_ignore(database_url, token):
+    with ApiInThread(database_url, older) as api, Queue.open(api.url) as remote:
+        for request in (("GET", "/tasks?colour=red"), ("POST", "/claims/fail", {"colour": 1}), ("GET", "/colour")):
+            with pytest.raises(InvalidEnvelope, match=r"too old for .*colour"):
+                remote._call(*request)
+
+
+@on_sqlite
+def test_6_11_every_route_refuses_an_unknown_field_by_name(api, token):
+    """But not inside a claim, and not from a program that was written before."""
+    message = {"to": "code", "payload": {}}
+    task_id = api.call("POST", "/v1/tasks", message, token)[1]["task"]
+    claim = api.call("POST", "/v1/queues/code/claim", None, token)[1] | {"colour": 1}
+    for template, operations in api.call("GET", "/openapi.json")[1]["paths"].items():
+        path = template.replace("{task}", task_id).replace("{queue}", "code").replace("{", "").replace("}", "")
+        for method, operation in operations.items():
+            requests = [(f"{path}?colour=1", None)] + [(path, {"colour": 1} | message)] * ("requestBody" in operation)
+            for request in requests:
+                status, problem = api.call(method.upper(), *request, token, **ANNOUNCED)
+                assert (status, problem["field"], "'colour'" in problem["detail"]) == (422, "colour", True), request
+    assert api.call("POST", "/v1/claims/renew", {"claim": claim}, token, **ANNOUNCED)[0] == 200
+    assert api.call("POST", "/v1/tasks", message | {"parent": claim}, token, **ANNOUNCED)[0] == 202
+    assert api.call("POST", "/v1/claims/renew", {"claim": claim, "result": 5}, token)[0] == 200
+
+
+@pytest.fixture
+def released(tmp_path):
+    """The command of 2c0ea14, from the history. Python prefers the package in the folder where it runs."""
+    folder = tmp_path / "released"
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", "2c0ea14", "recovery", "migrations"], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=folder, check=True)
+    command = Command(folder, f"sqlite:///{folder}/old.db")
+    yield command
+    command.close()
+
+
+@pytest.mark.proof
+def test_6_11_a_worker_of_2c0ea14_uses_this_service(released, command, token):
+    released.url = Api(command).url
+    is_old = "import recovery.client; assert recovery.client.__name__ == 'recovery.client'"
+    program = f"{is_old}; url = {released.url!r}{EVERY_CALL}"
+    subprocess.run([sys.executable, "-c", program], cwd=released.folder, check=True)
+    (released.folder / "handler.py").write_text(f"{is_old}\ndef double(payload): return payload['n'] * 2")
+    with Queue.open(released.url) as queue:
+        task_id = queue.send("default", {"n": 21}, message_id="m-1").task_id
+        assert released.run("work", "--handler", "handler:double", "--drain").out == "done     'm-1'\n"
+        assert queue.task(task_id).result == 42
+
+
+@pytest.mark.proof
+@on_sqlite
+def test_6_11_this_worker_uses_a_service_of_2c0ea14(released, command, monkeypatch):
+    assert released.end(released.start("migrate")).code == 0
+    created = released.end(released.start("token", "create", "shop", "--send", "code", "--work", "code"))
+    monkeypatch.setenv("RECOVERY_TOKEN", created.out.strip())
+    api = Api(released)
+    assert "protocol" not in api.call("GET", "/v1/token", None, os.environ["RECOVERY_TOKEN"])[1]
+    exec(EVERY_CALL, {"url": api.url})
+    command.url = api.url
+    assert command.run("send", "--to", "code", "--id", "m-1", "hello").code == 0
+    assert command.run("work", "--handler", "work_of:ok", "--queue", "code", "--drain").out == "done     'm-1'\n"
+    for arguments in (["wait", "m-1"], ["show", "m-1"], ["list"], ["retry", "--state", "failed", "--yes"]):
+        assert command.run(*arguments).code == 0, arguments
