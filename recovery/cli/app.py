@@ -1,24 +1,117 @@
-"""The `recovery` command. Each module beside this one has some of its commands."""
+"""The `recovery` command: its list of commands, its help, and how it ends after an error."""
 
 from __future__ import annotations
 
+import io
+import os
 import sys
+from collections.abc import Iterator, Mapping
+from functools import cache
+from importlib import import_module
+from typing import Annotated, Any, Final, NoReturn
 
 import typer
+from typer.core import TyperGroup
+from typer.main import get_group
 
-from recovery import RecoveryError
-from recovery.cli import database, status, tasks
-from recovery.cli import serve as serving
-from recovery.cli.bench import bench
-from recovery.cli.deliver import deliver
-from recovery.cli.demo import demo
-from recovery.cli.mcp import mcp
-from recovery.cli.send import send, wait
-from recovery.cli.work import work
+from recovery import RecoveryError, __version__
+from recovery.cli.options import DatabaseCommand
+from recovery.operations.explain import printable
+
+GROUPS: Final = {
+    "Send and work": {
+        "send": ("send:send", "Send a text, or a file of messages."),
+        "wait": ("send:wait", "Wait for a task, and print its result."),
+        "work": ("work:work", "Run a handler, a program or an agent for each task."),
+        "deliver": ("deliver:deliver", "Deliver replies to receivers."),
+        "mcp": ("mcp:mcp", "Give an agent tools to send and take tasks."),
+    },
+    "Inspect": {
+        "status": ("status:status", "Show queues, workers and what needs attention."),
+        "watch": ("status:watch", "Show the status, and keep it up to date."),
+        "list": ("tasks:list_tasks", "List tasks, the newest first."),
+        "show": ("tasks:show", "Show what happened to a task, and what happens next."),
+    },
+    "Intervene": {
+        "retry": ("tasks:retry", "Run tasks again that did not succeed."),
+        "cancel": ("tasks:cancel", "Cancel open tasks."),
+        "replay": ("tasks:replay", "Deliver dead replies again."),
+        "pause": ("status:pause", "Stop workers from claiming the tasks of a queue."),
+        "unpause": ("status:unpause", "Let workers claim the tasks of a queue again."),
+    },
+    "Serve over HTTP": {
+        "serve": ("serve:serve", "Run the HTTP API and the web page."),
+        "up": ("serve:up", "Migrate, serve and work in one command."),
+        "token": ("serve:tokens", "Create, list and revoke tokens."),
+    },
+    "Maintain the database": {
+        "migrate": ("database:migrate", "Create the tables, or upgrade them to this release."),
+        "doctor": ("database:doctor", "Find what is wrong, and how to repair it."),
+        "purge": ("database:purge", "Delete old tasks, with their messages and replies."),
+        "backup": ("database:backup", "Copy a SQLite database while it is in use."),
+        "restore": ("database:restore", "Replace a SQLite database with a backup."),
+        "restored": ("database:restored", "Invalidate old claims after you restore PostgreSQL."),
+    },
+    "Evaluate": {
+        "demo": ("demo:demo", "Watch a message survive a series of failures."),
+        "bench": ("bench:bench", "Measure throughput and latency."),
+    },
+}
+"""For each command: its module in this folder with its function, and its line in the help (empty to hide it)."""
+FUNCTIONS: Final = {name: function for group in GROUPS.values() for name, (function, _) in group.items()}
+PASSES_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
+CONTEXT_SETTINGS: Final[dict[str, dict[str, Any]]] = {
+    "up": PASSES_OPTIONS,
+    "bench": PASSES_OPTIONS | {"help_option_names": []},  # The benchmarks have their own help.
+}
+SERVICES: Final = ("serve", "up")
+"""What these suggest is read by clients, who must not learn where the database is."""
+
+
+@cache
+def load_command(name: str) -> Any:
+    """Import one command. Raises KeyError for an unknown name."""
+    module, _, attribute = FUNCTIONS[name].partition(":")
+    function = getattr(import_module(f"recovery.cli.{module}"), attribute)
+    parent = typer.Typer(rich_markup_mode=None)
+    if isinstance(function, typer.Typer):
+        parent.add_typer(function, name=name)
+    else:
+        kind = None if name in SERVICES else DatabaseCommand
+        parent.command(name, cls=kind, context_settings=CONTEXT_SETTINGS.get(name))(function)
+    return get_group(parent).commands[name]
+
+
+class LazyCommands(Mapping[str, Any]):
+    """All commands by name. Only the one that runs is imported, which keeps the start short."""
+
+    def __getitem__(self, name: str) -> Any:
+        return load_command(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(FUNCTIONS)
+
+    def __len__(self) -> int:
+        return len(FUNCTIONS)
+
+
+class CommandGroups(TyperGroup):
+    """Lists the commands under headings."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings | {"commands": LazyCommands()})
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        longest = max(map(len, FUNCTIONS))
+        for heading, group in GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(longest), line) for name, (_, line) in group.items() if line])
+
 
 app = typer.Typer(
     name="recovery",
-    help="Messages, tasks and replies between agents, kept safe in SQLite or PostgreSQL.",
+    cls=CommandGroups,
+    epilog="`recovery COMMAND --help` lists the options of a command.",
     no_args_is_help=True,
     add_completion=False,
     rich_markup_mode=None,
@@ -26,30 +119,37 @@ app = typer.Typer(
 )
 
 
-for command in (
-    database.migrate,
-    *(send, wait, work, deliver),
-    mcp,
-    *(status.status, status.watch),
-    (tasks.list_tasks, "list"),
-    tasks.show,
-    *(tasks.retry, tasks.cancel, tasks.replay, status.pause, status.unpause),
-    *(database.purge, database.backup, database.restore, database.restored, database.doctor),
-    serving.serve,
-    demo,
-):
-    function, name = command if isinstance(command, tuple) else (command, None)
-    app.command(name)(function)
-app.add_typer(serving.tokens, name="token")
-app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True})(serving.up)
-# The benchmarks read their own options, `--help` too.
-app.command(context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []})(bench)
+def print_version(is_wanted: bool) -> None:
+    """Handle --version."""
+    if is_wanted:
+        print(f"recovery {__version__}")
+        raise typer.Exit
+
+
+@app.callback()
+def recovery(
+    _: Annotated[bool, typer.Option("--version", callback=print_version, help="Show the version and exit.")] = False,
+) -> None:
+    """A durable task queue on SQLite or PostgreSQL."""
 
 
 def main() -> None:
     """Run a command. It exits with 1 if something was refused, and with 2 if a database or an option is unusable."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:  # The caller has closed it.
+            setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115 - open until the process ends
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # The terminal's encoding may lack a character of a name.
     try:
-        app()
+        app(prog_name="recovery")
     except RecoveryError as error:
-        print(f"Error: {error}", file=sys.stderr)
-        sys.exit(2)
+        exit_with(str(error))
+    except OSError as error:
+        place = "" if error.filename is None else f": {error.filename!r}"
+        exit_with(f"{error.strerror or error}{place}")
+
+
+def exit_with(sentence: str) -> NoReturn:
+    """Print an error, which may repeat what a user wrote, and exit with 2."""
+    print(f"Error: {printable(sentence)}", file=sys.stderr)
+    sys.exit(2)

@@ -13,6 +13,7 @@ from recovery.cli.options import AsJson, TablePrefix, Url, message_name, one_lin
 from recovery.cli.work import Once
 from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.states import DEAD, PENDING
+from recovery.model.suggestions import suggested
 from recovery.storage.settings import hide_urls
 from recovery.worker.dispatcher import Dispatcher
 from recovery.worker.processes import Job, Note, Processes
@@ -96,4 +97,4 @@ def delivery_text(queue: Queue, dispatched: Dispatched) -> str:
     if dispatched.state in (PENDING, DEAD) and (reply := queue.explain(task_id).reply):
         text += f"  {one_line(reply.last_error)}"
     text += "  It will be delivered again." if dispatched.state == PENDING else ""
-    return f"{text}\n         See: recovery show {task_id[:12]}" if dispatched.state == DEAD else text
+    return f"{text}\n         See: {suggested('show', task_id[:12])}" if dispatched.state == DEAD else text

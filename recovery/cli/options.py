@@ -8,13 +8,16 @@ import sys
 import textwrap
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Final, TypeVar
 
 import sqlalchemy as sa
 import typer
+from typer.core import TyperCommand
 
-from recovery import Busy, Explanation, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
+from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.model.canonical import REPLY_PREFIX
+from recovery.model.suggestions import suggested, suggesting
 from recovery.operations.explain import printable
 from recovery.storage.settings import default_url, is_service
 
@@ -49,8 +52,33 @@ TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 
 ID_CHARACTERS: Final = 12
 UNITS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+URL_OPTIONS: Final = ("host", "hostaddr", "port", "dbname", "user", "service", "options", "target_session_attrs")
+TLS_OPTIONS: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey")
+"""These options of a URL are repeated in suggestions. Any other one may be a secret."""
 R = TypeVar("R")
 Opened = TypeVar("Opened", Queue, Receiver)
+
+
+class DatabaseCommand(TyperCommand):
+    """A command whose suggestions act on the same database as itself."""
+
+    def invoke(self, ctx: Any) -> Any:
+        with suggesting(database_options(ctx.params.get("url"), ctx.params.get("table_prefix"))):
+            return super().invoke(ctx)
+
+
+def database_options(url: str | None, table_prefix: str | None) -> dict[str, str | None]:
+    """Return the options with which another command finds this database. A password is left out."""
+    options = {"url": None, "table_prefix": table_prefix or None}
+    with suppress(Misconfigured):  # Below a worker, there is no default.
+        if url == default_url():
+            return options
+    with suppress(sa.exc.ArgumentError, ValueError):  # Opening it says what is wrong with it.
+        parts = sa.make_url(url or "")
+        query = {name: value for name, value in parts.query.items() if name in URL_OPTIONS + TLS_OPTIONS}
+        public = parts._replace(password=None).set(query=query)
+        options["url"] = url if public == parts else public.render_as_string()
+    return options
 
 
 def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
@@ -58,9 +86,7 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
     try:
         return kind.open(url, table_prefix=table_prefix, **settings)
     except SchemaMismatch as error:
-        command = "recovery migrate"
-        command += "" if url == default_url() else f" --url {shown(url)}"
-        command += f" --table-prefix {table_prefix}" if table_prefix else ""
+        command = suggested("migrate", **database_options(url, table_prefix))
         raise SchemaMismatch(str(error).replace("recovery migrate", command)) from error
 
 

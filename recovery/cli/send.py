@@ -34,6 +34,7 @@ from recovery.cli.options import (
 )
 from recovery.model.messages import DEFAULT_QUEUE
 from recovery.model.states import DONE
+from recovery.model.suggestions import suggested
 from recovery.queue import pauses
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
@@ -144,7 +145,7 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
         if isinstance(task.result, dict) and isinstance(task.result.get("branch"), str):
             print(f"Branch: {task.result['branch']}", file=sys.stderr, flush=True)
     else:
-        command = f"recovery show {task.task_id[:ID_CHARACTERS]}"
+        command = suggested("show", task.task_id[:ID_CHARACTERS])
         print(f"Error: The task is {task.state}: {one_line(task.reason)}. See: {command}", file=sys.stderr)
     return int(task.state != DONE)
 

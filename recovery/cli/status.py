@@ -25,6 +25,7 @@ from recovery.cli.options import (
     shown,
     table,
 )
+from recovery.model.suggestions import suggested
 from recovery.operations.explain import LATELY_SECONDS, ago
 from recovery.operations.listing import unworked
 
@@ -77,7 +78,7 @@ def overview(queue: Queue) -> list[str]:
     lines += ["", *worker_lines(queue, workers, now)]
     lines += ["", f"Replies  {waiting} to deliver, {delivery['sent']} delivered, {delivery['dead']} given up"]
     problems = attention(queues, workers, failed, delivery["dead"], now) + failing(queue)
-    return [*lines, "", "Needs attention", *map(cut, problems)] if problems else lines
+    return [*lines, "", "Needs attention", *problems] if problems else lines
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float) -> list[str]:
@@ -109,15 +110,16 @@ def attention(
     lines = []
     for one in unworked(queues, [worker for worker in workers if now - worker.seen_at < LATELY_SECONDS]):
         if one.paused:
-            lines.append(f"  {one.waiting} waiting in {one.queue!r}, which is paused: recovery unpause {one.queue}")
+            command = suggested("unpause", one.queue)
+            lines.append(f"  {one.waiting} waiting in {one.queue!r}, which is paused: {command}")
         else:
             lines.append(
-                f"  {one.waiting} waiting in {one.queue!r} without a worker: recovery work --queue {one.queue} …"
+                f"  {one.waiting} waiting in {one.queue!r} without a worker: {suggested('work', queue=one.queue)} …"
             )
     if failed:
-        lines.append(f"  {len(failed)} failed in the last 24 hours: recovery list --state failed")
+        lines.append(f"  {len(failed)} failed in the last 24 hours: {suggested('list', state='failed')}")
     if dead:
-        lines.append(f"  {dead} replies could not be delivered: recovery replay --all")
+        lines.append(f"  {dead} replies could not be delivered: {suggested('replay', all=True)}")
     return lines
 
 
@@ -140,7 +142,7 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
     """Let no task of QUEUE be claimed. Running tasks go on."""
     with opened(Queue, url, table_prefix) as queue:
         queue.pause(name, by, why)
-    print(f"paused  {name!r}  Go on with: recovery unpause {name}")
+    print(f"paused  {name!r}  Go on with: {suggested('unpause', name)}")
 
 
 def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:

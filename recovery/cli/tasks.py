@@ -35,6 +35,7 @@ from recovery.cli.options import (
 )
 from recovery.model.canonical import reply_id
 from recovery.model.states import DEAD, TASK_OPEN
+from recovery.model.suggestions import suggested
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent
 
@@ -265,7 +266,7 @@ def cancel(
             name = message_name(queue, one)
             if not queue.cancel(one, by, why):
                 raise WrongState(
-                    f"The task of message {name} has already ended. See: recovery show {one[:ID_CHARACTERS]}"
+                    f"The task of message {name} has already ended. See: {suggested('show', one[:ID_CHARACTERS])}"
                 )
             return json.dumps({"task_id": one, "state": "cancelled"}) if as_json else f"cancelled  {name}"
 

@@ -12,6 +12,7 @@ from typing import Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.suggestions import suggested
 from recovery.operations.listing import list_queues, unworked
 from recovery.repositories import WorkerRepository
 from recovery.repositories.base import Repository
@@ -73,7 +74,7 @@ def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
             yield Finding(
                 severity,
                 f"The disk has only {free // 1024**2} MiB left.",
-                f"recovery purge, or make room in {path.parent}",
+                f"Make room in {path.parent}, or run: {suggested('purge')}",
             )
             break
 
@@ -142,11 +143,11 @@ def _queues(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
             yield Finding(
                 "warning",
                 f"{status.waiting} tasks wait in the queue {status.queue!r}, which is {status.paused}.",
-                f"recovery unpause {status.queue}",
+                suggested("unpause", status.queue),
             )
         else:
             yield Finding(
                 "warning",
                 f"{status.waiting} tasks wait in the queue {status.queue!r}, and no worker was seen for it.",
-                f"recovery work --queue {status.queue} --handler MODULE:FUNCTION",
+                suggested("work", queue=status.queue, handler="MODULE:FUNCTION"),
             )

@@ -1,0 +1,50 @@
+"""Commands that we suggest. People and agents paste them into a shell, so a name in them must stay a name."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_database: list[dict[str, str | None]] = [{}]
+"""The last entry has the options that name the database of the running command."""
+
+
+def suggested(command: str, *arguments: str, **options: str | bool | None) -> str:
+    """Return a command line that is quoted for a shell, and acts on the database of the running command.
+
+    `command` is our own text, and is not quoted. An option that is True is a flag; None and False are left out.
+    `suggested("list", state="failed", queue="a b")` is `recovery list --state failed --queue 'a b'`.
+    """
+    flags = []
+    for name, value in (
+        options | {name: value for name, value in _database[-1].items() if name not in options}
+    ).items():
+        flag = "--" + name.replace("_", "-")
+        if isinstance(value, str):
+            flags += [flag, quoted(value)]
+        elif value:
+            flags.append(flag)
+    words = [quoted(argument) for argument in arguments]
+    looks_like_option = any(argument.startswith("-") for argument in arguments)
+    return " ".join(["recovery", command, *([*flags, "--", *words] if looks_like_option else [*words, *flags])])
+
+
+def quoted(word: str) -> str:
+    """Quote one word for a shell. What a terminal cannot show is written as the codes of its bytes."""
+    if word.isprintable():
+        return shlex.quote(word)
+    codes = (
+        chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in word.encode(errors="surrogateescape")
+    )
+    return f"$'{''.join(codes)}'"
+
+
+@contextmanager
+def suggesting(options: dict[str, str | None]) -> Iterator[None]:
+    """Add these options to every command that is suggested meanwhile, in any thread."""
+    _database.append(options)
+    try:
+        yield
+    finally:
+        _database.pop()

@@ -1,0 +1,22 @@
+"""What the command says about itself."""
+
+import re
+
+import recovery
+from tests.plugins.commands import on_sqlite
+
+
+@on_sqlite
+def test_version(command):
+    ran = command.run("--version")
+    assert (ran.code, ran.out) == (0, f"recovery {recovery.__version__}\n")
+
+
+@on_sqlite
+def test_the_help_has_groups_and_fits_80_columns(command):
+    """Each command has one whole sentence on one line."""
+    text = command.run("--help", COLUMNS="80").out
+    assert {"Send and work", "Inspect", "Maintain the database"} <= set(re.findall(r"^(\w.*):$", text, re.MULTILINE))
+    lines = [line for line in text.splitlines() if line.startswith("  ")]
+    assert len(lines) > 25
+    assert [line for line in lines if len(line) > 80 or not re.search(r"\w\.$", line)] == []
