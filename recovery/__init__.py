@@ -46,7 +46,7 @@ from recovery.operations.maintenance import restore
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, AsyncReceiver
 from recovery.queue.receiver import Receiver
-from recovery.storage.backends import open_engine, prepare_engine
+from recovery.storage.backends import open_async_engine, open_engine, prepare_engine
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
 from recovery.storage.settings import Backoff, Settings
@@ -97,6 +97,7 @@ __all__ = [
     "WorkerStatus",
     "WrongState",
     "migrate",
+    "open_async_engine",
     "open_engine",
     "prepare_engine",
     "restore",

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
+import threading
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import TracebackType
-from typing import Any, ClassVar, Final, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, ParamSpec, Self, TypeVar
 
 import sqlalchemy as sa
 
@@ -15,10 +17,14 @@ from recovery.errors import Misconfigured
 from recovery.model.messages import Actor, Dispatched, Task
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
+from recovery.queue.joining import AsyncBind, AsyncJoined
 from recovery.queue.queue import NOT_ENDED, Queue, pauses
 from recovery.queue.receiver import Receiver
 from recovery.storage.database import Database
 from recovery.storage.settings import Settings
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -27,12 +33,16 @@ THREADS_MAX: Final = 32
 
 
 class AsyncDatabase(Awaiting, Generic[D]):
-    """Opens at `async with` or `await`. Takes the same arguments as its synchronous class."""
+    """Opens at `async with`, at `await`, or at its first call. Takes the same arguments as its synchronous class."""
 
     _kind: ClassVar[type[Database]]
+    _engine: sa.Engine | AsyncEngine | None = None
 
-    def __init__(self, engine: sa.Engine, **settings: Any) -> None:
-        self._prepare(partial(self._kind, engine, **settings))
+    def __init__(self, engine: sa.Engine | AsyncEngine, **settings: Any) -> None:
+        """Use your engine. Beside an AsyncEngine, it makes connections of its own with the same URL and arguments."""
+        inner: Any = getattr(engine, "sync_engine", engine)
+        self._prepare(partial(self._kind if inner is engine else self._kind._beside, inner, **settings))
+        self._engine = engine
 
     @classmethod
     def open(cls, url: str | sa.URL | None = None, **settings: Any) -> Self:
@@ -43,6 +53,8 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
     def _prepare(self, make: Callable[[], Any]) -> None:
         self._make = make
+        self._opening = threading.Lock()
+        self._is_closed = False
         self._database: D | None = None
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
 
@@ -57,16 +69,39 @@ class AsyncDatabase(Awaiting, Generic[D]):
         """The settings with which it was opened."""
         return self._sync.settings
 
+    @property
+    def engine(self) -> sa.Engine | AsyncEngine:
+        """The engine that it was given, else the one that its threads use."""
+        return self._engine or self._sync.engine
+
     async def close(self) -> None:
         """Close the database. Every later call raises Misconfigured."""
-        await self._call(self._sync.close)
+        await self._call(self._close)
+
+    def _close(self) -> None:
+        with self._opening:
+            self._is_closed = True
+            if self._database is not None:
+                self._database.close()
+
+    def _open(self) -> None:
+        with self._opening:
+            if self._is_closed:
+                raise Misconfigured(f"This {type(self).__name__} is closed. Open a new one.")
+            if self._database is None:
+                self._database = self._make()
+
+    async def _opened_sync(self) -> D:
+        if self._database is None:
+            await self._call(self._open)
+        return self._sync
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
-        return await self._call(call, self._sync)
+        return await self._call(call, await self._opened_sync())
 
     async def _call(self, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a method in a thread. If the caller is cancelled, wait for the end of the transaction first."""
-        running = self._threads.submit(method, *args, **kwargs)
+        running = self._threads.submit(contextvars.copy_context().run, partial(method, *args, **kwargs))
         answer = asyncio.wrap_future(running)
         try:
             return await asyncio.shield(answer)
@@ -79,8 +114,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
             raise
 
     async def _opened(self) -> Self:
-        if self._database is None:  # It is open already in: async with await AsyncQueue.open(url)
-            self._database = await self._call(self._make)
+        await self._opened_sync()
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -106,8 +140,16 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods):
     backup = awaited(Queue.backup)
     restored = awaited(Queue.restored)
 
+    def on(self, connection: AsyncBind) -> AsyncMethods:
+        """Return the same methods for use in the transaction of your AsyncConnection or AsyncSession.
+
+        They are durable after your COMMIT. The driver is psycopg, asyncpg or aiosqlite.
+        """
+        return AsyncJoined(connection, self._opened_sync)
+
     async def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
         """See `Queue.wait`. While it waits, it needs no thread and no connection."""
+        await self._opened_sync()
         for pause_seconds in pauses(timeout_seconds):
             task = await self._call(self._sync._ended, task_id, by)
             if task is not None:
@@ -119,6 +161,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods):
         self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None
     ) -> Dispatched | None:
         """See `Queue.dispatch_once`. `accept` may be a coroutine function."""
+        await self._opened_sync()
         if not delivery.check_receiver(receiver, may_be_async=True):
             return await self._call(self._sync.dispatch_once, receiver, owner, recipients)
         claimed = await self.claim_reply(owner, recipients)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from os import PathLike
-from typing import Any, Final, Self, cast
+from typing import Any, Final, Self, cast, overload
 
 import sqlalchemy as sa
 
@@ -26,6 +26,8 @@ from recovery.model.messages import (
 from recovery.model.validation import checked_seconds
 from recovery.operations import maintenance
 from recovery.queue import delivery
+from recovery.queue.async_methods import AsyncMethods
+from recovery.queue.joining import AsyncBind, AsyncJoined, Bind, is_async, joined
 from recovery.queue.methods import Methods
 from recovery.repositories import OutboxRepository, TaskRepository
 from recovery.repositories.inbox import NewMessage
@@ -33,7 +35,6 @@ from recovery.repositories.leases import LeaseRepository
 from recovery.storage.database import Database
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.settings import default_url, is_service
-from recovery.storage.transactions import Savepoints
 
 ROW_LOCK_SECONDS: Final = 0.1
 """How long calls that share a transaction wait for a row that one of them needs."""
@@ -76,12 +77,21 @@ class Queue(Database, Methods):
     def _finish_one(self, item: tuple[Claim, str]) -> Verdict:
         return self._shared_finish(item)
 
-    def on(self, connection: sa.Connection) -> Methods:
-        """Return the same methods for use in your own transaction. They are durable after your COMMIT."""
-        methods = Methods()
-        methods.settings = self.settings
-        methods._runner = Savepoints(connection, self.settings.tables.tasks)
-        return methods
+    @overload
+    def on(self, connection: Bind) -> Methods: ...
+    @overload
+    def on(self, connection: AsyncBind) -> AsyncMethods: ...
+    def on(self, connection: Bind | AsyncBind) -> Methods | AsyncMethods:
+        """Return the same methods for use in your own transaction. They are durable after your COMMIT.
+
+        `connection` is a Connection or Session of SQLAlchemy. With an AsyncConnection or AsyncSession, the methods are
+        coroutines.
+        """
+
+        async def opened() -> Queue:
+            return self
+
+        return AsyncJoined(connection, opened) if is_async(connection) else joined(connection, self.settings)
 
     def receive_batch(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
         """Store messages one by one, each in its own transaction.

@@ -22,6 +22,8 @@ class Database:
         given: object = engine
         if not isinstance(given, sa.Engine) or not backends.is_prepared(engine):
             raise Misconfigured("Create the engine with open_engine(url), or give it to prepare_engine before its use.")
+        if engine.dialect.is_async:
+            raise Misconfigured("This engine is for asyncio. Give the AsyncEngine itself to an AsyncQueue.")
         backends.backend_of(engine).check_engine(engine)
         self.settings = Settings(**settings)
         self._transactions = Transactions(engine, self.settings.busy_seconds)
@@ -37,6 +39,16 @@ class Database:
         `recovery migrate` has to be run first.
         """
         engine = backends.open_engine(url or default_url(), busy_seconds=Settings(**settings).busy_seconds)
+        return cls._owning(engine, settings)
+
+    @classmethod
+    def _beside(cls, engine: sa.Engine, **settings: Any) -> Self:
+        """Open the database of an engine for asyncio, whose own connections cannot be used in threads."""
+        own = backends.backend_of(engine).engine_beside(engine, Settings(**settings).busy_seconds)
+        return cls._owning(backends.prepare_engine(own), settings)
+
+    @classmethod
+    def _owning(cls, engine: sa.Engine, settings: dict[str, Any]) -> Self:
         try:
             database = cls(engine, **settings)
         except BaseException:
@@ -44,6 +56,11 @@ class Database:
             raise
         database._owns_engine = True
         return database
+
+    @property
+    def engine(self) -> sa.Engine:
+        """The engine of the database. `with queue.engine.begin() as connection` begins a transaction for `on`."""
+        return self._transactions.engine
 
     def close(self) -> None:
         """Close the database. Every later call raises Misconfigured."""

@@ -171,7 +171,8 @@ class Savepoints:
         self._connection = connection
         self._table = table
         self._backend = self._checked_backend()
-        self._guarded(lambda: self._backend.check_caller(connection))
+        if BEGIN_OPTION not in connection.get_execution_options():
+            self._guarded(lambda: self._backend.check_caller(connection))
 
     def read(self, work: Work[R]) -> R:
         """Run work that only reads."""
@@ -194,7 +195,7 @@ class Savepoints:
         """Check the connection. Sends nothing."""
         connection: object = self._connection
         if not isinstance(connection, sa.Connection):
-            raise Misconfigured("on() takes a SQLAlchemy Connection.")
+            raise Misconfigured("on() takes a SQLAlchemy Connection or Session, or their forms for asyncio.")
         backends.refuse_autocommit(connection)
         backend = backends.backend_of(connection)
         backend.check_engine(connection.engine)

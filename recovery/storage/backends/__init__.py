@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakSet
 
 import sqlalchemy as sa
@@ -25,6 +25,9 @@ from recovery.storage.backends.base import (
 from recovery.storage.backends.postgresql import PostgreSQL
 from recovery.storage.backends.sqlite import SQLite
 
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
 __all__ = [
     "BEGIN_OPTION",
     "BUSY_SECONDS",
@@ -36,6 +39,7 @@ __all__ = [
     "backend_of_url",
     "is_database_error",
     "is_prepared",
+    "open_async_engine",
     "open_engine",
     "original",
     "parse_url",
@@ -46,6 +50,7 @@ __all__ = [
     "without_row_logs",
 ]
 
+E = TypeVar("E", bound="sa.Engine | AsyncEngine")
 _BACKENDS: Final[dict[str, Backend]] = {"sqlite": SQLite(), "postgresql": PostgreSQL()}
 _prepared: WeakSet[Dialect] = WeakSet()
 _MAY_COMMIT: Final = "recovery.may_commit"
@@ -94,13 +99,32 @@ def open_engine(
     return prepare_engine(backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds))
 
 
-def prepare_engine(engine: sa.Engine) -> sa.Engine:
-    """Prepare your own engine for recovery, before its first connection, and return it.
+def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: float = BUSY_SECONDS) -> AsyncEngine:
+    """Return an AsyncEngine whose connections and sessions `queue.on` takes. Dispose of it when you are done.
+
+    The URL is that of `open_engine`; the driver is psycopg or aiosqlite. This needs the extra `async`.
+    """
+    parsed = parse_url(url)
+    try:
+        engine = backend_of_url(parsed).async_engine(parsed, pool_size=pool_size, busy_seconds=busy_seconds)
+    except ImportError as error:
+        raise Misconfigured("Install recovery[async], or for PostgreSQL recovery[async,postgres].") from error
+    return prepare_engine(engine)
+
+
+def prepare_engine(engine: E) -> E:
+    """Prepare your own Engine or AsyncEngine for recovery, before its first connection, and return it.
 
     On SQLite, its connections then commit durably (`synchronous=FULL`), and send BEGIN themselves, so that savepoints
     work. On both databases, logs and errors no longer show parameters. Raises Misconfigured for an engine that cannot
     be used.
     """
+    inner: Any = getattr(engine, "sync_engine", engine)
+    _prepare(inner)
+    return engine
+
+
+def _prepare(engine: sa.Engine) -> sa.Engine:
     backend = backend_of(engine)
     backend.check_engine(engine)
     if engine.dialect in _prepared:

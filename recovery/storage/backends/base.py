@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError, StatementError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from recovery.errors import Busy, Misconfigured, RecoveryError, StatementFailed
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 Phase = Literal["connect", "begin", "work", "commit"]
 BUSY_SECONDS: Final = 10.0
@@ -46,6 +49,14 @@ class Backend(Protocol):
 
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
         """Return a new engine. Nothing is connected yet. `create` allows SQLite to create the file."""
+        ...
+
+    def async_engine(self, url: sa.URL, *, pool_size: int, busy_seconds: float) -> AsyncEngine:
+        """Return a new engine for the caller's own transactions under asyncio."""
+        ...
+
+    def engine_beside(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
+        """Return a new engine for threads that reaches the same database as the `sync_engine` of an AsyncEngine."""
         ...
 
     def check_engine(self, engine: sa.Engine) -> None:
@@ -129,7 +140,7 @@ def is_database_error(error: BaseException) -> bool:
     if isinstance(error, sa.exc.SQLAlchemyError):
         return True
     packages = {kind.__module__.partition(".")[0] for kind in type(error).__mro__}
-    return bool(packages & {"psycopg", "sqlite3", "pysqlite3"})
+    return bool(packages & {"asyncpg", "psycopg", "sqlite3", "pysqlite3"})
 
 
 def remove_values(error: BaseException) -> None:
@@ -141,6 +152,10 @@ def remove_values(error: BaseException) -> None:
         error.hide_parameters = True
     driver = original(error)
     sentence = getattr(getattr(driver, "diag", None), "message_primary", None)
+    cause: Any = driver.__cause__
+    if type(cause).__module__.startswith("asyncpg") and getattr(cause, "detail", None):
+        sentence = cause.args[0]
+        vars(driver)["detail"] = cause.detail = None
     if sentence is not None:
         driver.args = (sentence,)
         if driver is not error:

@@ -6,10 +6,11 @@ PgBouncer works in transaction mode, and they replace what the server or the rol
 
 from __future__ import annotations
 
+import inspect
 import json
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import sqlalchemy as sa
 from sqlalchemy.dialects.postgresql import insert
@@ -26,6 +27,9 @@ from recovery.errors import (
 )
 from recovery.storage.backends import postgresql_silence
 from recovery.storage.backends.base import BEGIN_OPTION, Begin, Phase, refuse_autocommit
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 DRIVER: Final = "postgresql+psycopg"
 CONNECT_SECONDS: Final = 10
@@ -86,16 +90,31 @@ class PostgreSQL:
         return url.set(drivername=DRIVER)
 
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
-        arguments: dict[str, Any] = {"client_encoding": "utf8"}
-        if "connect_timeout" not in url.query:
-            arguments["connect_timeout"] = CONNECT_SECONDS
+        arguments = _connect_args(url)
         try:
             return sa.create_engine(url, connect_args=arguments, pool_size=pool_size, pool_timeout=busy_seconds)
         except ModuleNotFoundError as error:
             raise Misconfigured("PostgreSQL needs an extra: install recovery[postgres].") from error
 
+    def async_engine(self, url: sa.URL, *, pool_size: int, busy_seconds: float) -> AsyncEngine:
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        return create_async_engine(url, connect_args=_connect_args(url), pool_size=pool_size, pool_timeout=busy_seconds)
+
+    def engine_beside(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
+        # SQLAlchemy keeps `connect_args` only here. They can name the password, the schema or a certificate.
+        creator = engine.pool._creator
+        given = inspect.getclosurevars(creator).nonlocals.get("cparams") if inspect.isfunction(creator) else None
+        if given is None or engine.dialect.driver == "asyncpg":
+            raise Misconfigured(
+                "The queue cannot make connections of its own from this engine. Open it with "
+                'AsyncQueue.open("postgresql://…"), and give the connections of your engine to queue.on().'
+            )
+        arguments = _connect_args(engine.url) | {name: value for name, value in given.items() if name != "context"}
+        return sa.create_engine(engine.url.set(drivername=DRIVER), connect_args=arguments, pool_timeout=busy_seconds)
+
     def check_engine(self, engine: sa.Engine) -> None:
-        if engine.dialect.driver not in ("psycopg", "psycopg_async"):
+        if engine.dialect.driver not in ("psycopg", "psycopg_async", "asyncpg"):
             raise Misconfigured("recovery uses psycopg 3. Begin the URL with postgresql+psycopg://")
         refuse_autocommit(engine)
 
@@ -130,6 +149,8 @@ class PostgreSQL:
         if driver.autocommit:
             raise Misconfigured("The engine sets the driver's autocommit. Leave it at the default.")
         own = getattr(record, "driver_connection", None) or driver
+        if not hasattr(own, "pgconn"):
+            return  # asyncpg runs only transactions of the caller.
 
         def on_notice(notice: Any) -> None:
             if notice.source_function == "SyncRepWaitForLSN":
@@ -163,6 +184,8 @@ class PostgreSQL:
     def is_intact(self, connection: sa.Connection) -> bool:
         # After an error that was caught, the server would answer COMMIT with a silent ROLLBACK.
         driver: Any = connection.connection.driver_connection
+        if connection.dialect.driver == "asyncpg":
+            return bool(driver.is_in_transaction())
         return bool(driver.pgconn.transaction_status == IN_TRANSACTION)
 
     def check_commit(self, connection: sa.Connection) -> None:
@@ -205,6 +228,11 @@ class PostgreSQL:
         if getattr(getattr(error, "diag", None), "source_function", None) in STALE_STATEMENT:
             return True
         return getattr(error, "sqlstate", None) in DEADLOCK_OR_SERIALIZATION
+
+
+def _connect_args(url: sa.URL) -> dict[str, Any]:
+    timeout = {} if "connect_timeout" in url.query else {"connect_timeout": CONNECT_SECONDS}
+    return {"client_encoding": "utf8", **timeout}
 
 
 @lru_cache

@@ -15,13 +15,14 @@ from contextlib import suppress
 from io import FileIO
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 import sqlalchemy as sa
 from sqlalchemy.dialects.sqlite import insert
 from sqlalchemy.pool import QueuePool
 
+from recovery.compat.deprecation import warn
 from recovery.errors import (
     Busy,
     CommitUnknown,
@@ -34,7 +35,11 @@ from recovery.errors import (
 )
 from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_write_lock
 from recovery.storage.backends.base import BEGIN_OPTION, BUSY_SECONDS, Begin, Phase, is_autocommit, refuse_autocommit
+from recovery.storage.backends.sqlite_drivers import execute, hide_parameters, in_transaction, sleep_of
 from recovery.storage.backends.sqlite_locks import LockedFiles
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 OLDEST: Final = (3, 35, 0)
 """The first SQLite with RETURNING."""
@@ -64,6 +69,9 @@ class SQLite:
         _refuse_memory(url)
         if url.username or url.password or url.host or url.port:
             raise Misconfigured("A SQLite URL has three slashes and no host. Write sqlite:///file.db")
+        if url.query.get("turns") in ("on", "off"):
+            warn("The option turns of a SQLite URL", "Leave it out: writers always take turns.")
+            url = url.difference_update_query(["turns"])
         if str(url.database).startswith("file:") or url.query not in ({}, {"mode": "rw"}, {"mode": "ro"}):
             raise Misconfigured("A SQLite URL has the path of a file, and no option but mode=ro or mode=rw.")
         return url
@@ -71,13 +79,11 @@ class SQLite:
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
         module = module_of(url)
         path = Path(url.database or "").absolute()
-        target = f"file:{quote(str(path))}?mode={url.query.get('mode', 'rw')}"
 
         def connect() -> Any:
             if create and url.query.get("mode") != "ro":
                 create_file(path)
-            if not path.exists():
-                raise SchemaMismatch(f"The database file {path} does not exist. Create it with: recovery migrate")
+            target = _uri(path, url)
             with sqlite_forks.no_fork():
                 return module.connect(target, uri=True, timeout=BUSY_SECONDS, check_same_thread=False)
 
@@ -90,8 +96,27 @@ class SQLite:
             pool_timeout=busy_seconds,
         )
 
+    def async_engine(self, url: sa.URL, *, pool_size: int, busy_seconds: float) -> AsyncEngine:
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        if module_of(url) is not sqlite3:  # Two copies of SQLite in one process do not see each other's locks.
+            raise Misconfigured("aiosqlite cannot use pysqlite3. Write sqlite:///file.db")
+        path = Path(url.database or "").absolute()
+        own = url.set(drivername="sqlite+aiosqlite", database=str(path)).update_query_dict({"uri": "true"})
+        engine = create_async_engine(own, pool_size=pool_size, pool_timeout=busy_seconds)
+
+        @sa.event.listens_for(engine.sync_engine, "do_connect")
+        def name_file(_dialect: Any, _record: Any, arguments: list[str], _options: Any) -> None:
+            arguments[0] = _uri(path, url)
+
+        return engine
+
+    def engine_beside(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
+        url = self.checked_url(engine.url.set(drivername="sqlite").difference_update_query(["uri", "timeout"]))
+        return self.engine(url, create=False, pool_size=5, busy_seconds=busy_seconds)
+
     def check_engine(self, engine: sa.Engine) -> None:
-        if engine.dialect.driver != "pysqlite":
+        if engine.dialect.driver not in ("pysqlite", "aiosqlite"):
             raise Misconfigured("recovery uses the standard driver of SQLite. Write sqlite:///file.db")
         _refuse_memory(engine.url)
         refuse_autocommit(engine)
@@ -115,13 +140,16 @@ class SQLite:
         driver: Any = connection.connection.dbapi_connection
         files: LockedFiles | None = connection.info.get(FILES)
         if files is not None and id(driver) not in _write_locks:
-            _write_locks[id(driver)] = sqlite_write_lock.lock(files.path, BUSY_SECONDS, lambda: True)
+            _write_locks[id(driver)] = sqlite_write_lock.lock(
+                files.path, BUSY_SECONDS, lambda: True, sleep_of(connection)
+            )
 
     def prepare_engine(self, engine: sa.Engine) -> None:
         # SQLAlchemy has no event after COMMIT, and the next writer must not begin before.
         dialect: Any = engine.dialect
         dialect.do_commit = _then_unlock(dialect.do_commit)
         dialect.do_rollback = _then_unlock(dialect.do_rollback)
+        hide_parameters(engine)
 
     def prepare_database(self, engine: sa.Engine) -> None:
         connection = engine.raw_connection()
@@ -154,18 +182,20 @@ class SQLite:
             raise
 
     def _set_up(self, driver: Any, record: Any) -> None:
-        path = driver.execute("PRAGMA database_list").fetchone()[2]
+        path = execute(driver, "PRAGMA database_list")[2]
         sqlite_locks.check_place(path)
-        driver.execute(f"PRAGMA busy_timeout = {int(BUSY_SECONDS * 1000)}")
-        driver.execute("PRAGMA synchronous = FULL")
-        if driver.execute("PRAGMA journal_mode").fetchone()[0] == "wal":
+        execute(driver, f"PRAGMA busy_timeout = {int(BUSY_SECONDS * 1000)}")
+        execute(driver, "PRAGMA synchronous = FULL")
+        if execute(driver, "PRAGMA journal_mode")[0] == "wal":
             record.info[FILES] = sqlite_locks.lock_files(path)
 
     def on_close(self, driver: Any, record: Any) -> None:
         # A cursor that was interrupted would keep the connection, and the write lock, until it is deleted.
-        with suppress(Exception):
-            driver.rollback()
-        _unlock(driver)
+        try:
+            with suppress(Exception):
+                driver.rollback()
+        finally:  # Under asyncio, the rollback can be cancelled.
+            _unlock(driver)
         files: LockedFiles | None = record.info.pop(FILES, None)
         if files is not None and not sqlite_locks.unlock_files(files):
             _empty_log(driver, files.path)
@@ -180,7 +210,7 @@ class SQLite:
         if begin is None:
             _set_busy_timeout(connection, BUSY_SECONDS)
             if not is_autocommit(connection):
-                driver.execute("BEGIN")
+                execute(driver, "BEGIN")
             return
         files: LockedFiles | None = connection.info.get(FILES)
         if begin.write and files is not None:
@@ -190,14 +220,14 @@ class SQLite:
             )
         else:
             _set_busy_timeout(connection, begin.busy_seconds)
-            driver.execute("BEGIN IMMEDIATE" if begin.write else "BEGIN")
+            execute(driver, "BEGIN IMMEDIATE" if begin.write else "BEGIN")
 
     def on_checkin(self, driver: Any, record: Any) -> None:
         sqlite_forks.leave(id(record.info))
 
     def is_intact(self, connection: sa.Connection) -> bool:
         driver: Any = connection.connection.dbapi_connection
-        return bool(driver.in_transaction)
+        return in_transaction(driver)
 
     def check_commit(self, connection: sa.Connection) -> None:
         begin: Begin = connection.get_execution_options()[BEGIN_OPTION]
@@ -235,10 +265,17 @@ class SQLite:
         return code == BUSY_SNAPSHOT or (code & 0xFF in (CORRUPT, NOTADB) and sqlite_locks.has_lost_locks())
 
 
+def _uri(path: Path, url: sa.URL) -> str:
+    """Return the name by which SQLite opens a file without creating it."""
+    if not path.exists():
+        raise SchemaMismatch(f"The database file {path} does not exist. Create it with: recovery migrate")
+    return f"file:{quote(str(path))}?mode={url.query.get('mode', 'rw')}"
+
+
 def _try_to_set_wal(driver: Any) -> str | None:
     """Return the journal mode, or None if the database is busy."""
     try:
-        return str(driver.execute("PRAGMA journal_mode = WAL").fetchone()[0])
+        return str(execute(driver, "PRAGMA journal_mode = WAL")[0])
     except Exception as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF in (BUSY, LOCKED):
             return None
@@ -263,14 +300,14 @@ def _check_file(connection: sa.Connection) -> None:
 def _set_busy_timeout(connection: sa.Connection, seconds: float) -> None:
     if connection.info.get(TIMEOUT) != seconds:
         driver: Any = connection.connection.dbapi_connection
-        driver.execute(f"PRAGMA busy_timeout = {int(seconds * 1000)}")
+        execute(driver, f"PRAGMA busy_timeout = {int(seconds * 1000)}")
         connection.info[TIMEOUT] = seconds
 
 
 def _try_to_begin(driver: Any) -> bool:
     """Begin a transaction that writes, unless another program writes now."""
     try:
-        driver.execute("BEGIN IMMEDIATE")
+        execute(driver, "BEGIN IMMEDIATE")
     except Exception as error:
         if getattr(error, "sqlite_errorcode", 0) & 0xFF not in (BUSY, LOCKED):
             raise
@@ -285,7 +322,7 @@ def _then_unlock(end: Callable[[Any], None]) -> Callable[[Any], None]:
         try:
             end(pooled)
         finally:
-            if not pooled.dbapi_connection.in_transaction:
+            if not in_transaction(pooled.dbapi_connection):
                 _unlock(pooled.dbapi_connection)
 
     return end_and_unlock
@@ -302,8 +339,8 @@ def _empty_log(driver: Any, path: str) -> None:
     with suppress(Exception):
         lock = sqlite_write_lock.lock(path, 0, lambda: True)
         try:
-            driver.execute("PRAGMA busy_timeout = 0")
-            driver.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            execute(driver, "PRAGMA busy_timeout = 0")
+            execute(driver, "PRAGMA wal_checkpoint(TRUNCATE)")
         finally:
             sqlite_write_lock.unlock(lock)
 

@@ -22,7 +22,7 @@ PAUSE_SECONDS: Final = 0.001
 """The longest pause between two tries. Each pause is random, so that no writer has an advantage."""
 
 
-def lock(path: str, seconds: float, begin: Callable[[], bool]) -> FileIO:
+def lock(path: str, seconds: float, begin: Callable[[], bool], sleep: Callable[[float], None] = time.sleep) -> FileIO:
     """Lock the log of the database at `path`, and return the lock for `unlock`. Raises Busy when the time is up.
 
     `begin` sends BEGIN IMMEDIATE without waiting, and returns whether it succeeded. If not, this lock is given up too:
@@ -37,7 +37,7 @@ def lock(path: str, seconds: float, begin: Callable[[], bool]) -> FileIO:
         while not _has_locked(log, begin):
             if time.monotonic() >= until:
                 raise Busy
-            time.sleep(random.uniform(0, PAUSE_SECONDS))
+            sleep(random.uniform(0, PAUSE_SECONDS))
     except BaseException:
         unlock(log)
         raise

@@ -1,0 +1,38 @@
+"""What differs between the connections of sqlite3 and of aiosqlite, which a caller's own engine may use."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.util import await_only
+
+
+def execute(driver: Any, statement: str) -> Any:
+    """Run a statement without the events of SQLAlchemy, and return its first row, or None."""
+    cursor = driver.cursor()
+    cursor.execute(statement)
+    return next(iter(cursor.fetchall()), None)
+
+
+def in_transaction(driver: Any) -> bool:
+    """Whether SQLite has an open transaction."""
+    return bool(getattr(driver, "driver_connection", driver).in_transaction)
+
+
+def sleep_of(connection: sa.Connection) -> Callable[[float], None]:
+    """Return the way to pause. In an event loop, the lock that is waited for may belong to another coroutine."""
+    if not connection.dialect.is_async:
+        return time.sleep
+    import asyncio
+
+    return lambda seconds: await_only(asyncio.sleep(seconds))
+
+
+def hide_parameters(engine: sa.Engine) -> None:
+    """Keep payloads out of the debug log of aiosqlite, unless the program has set the level of that logger."""
+    if engine.dialect.is_async and (logger := logging.getLogger("aiosqlite")).level == logging.NOTSET:
+        logger.setLevel(max(logging.INFO, logger.getEffectiveLevel()))
