@@ -21,7 +21,7 @@ from recovery.operations.explain import printable
 GROUPS: Final = {
     "Send and work": {
         "send": ("send:send", "Send a text, or a file of messages."),
-        "wait": ("send:wait", "Wait for a task, and print its result."),
+        "wait": ("wait:wait", "Wait for a task, and print its result."),
         "work": ("work:work", "Run a handler, a program or an agent for each task."),
         "deliver": ("deliver:deliver", "Deliver replies to receivers."),
         "mcp": ("mcp:mcp", "Give an agent tools to send and take tasks."),

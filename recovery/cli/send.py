@@ -1,203 +1,233 @@
-"""`recovery send` and `recovery wait`."""
+"""`recovery send`."""
 
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import sys
-import time
-from collections.abc import Iterator
-from dataclasses import asdict, fields
-from typing import Annotated, Any, Final
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, fields
+from typing import Annotated, Final
 
 import typer
 
 from recovery import (
     Ack,
     AuthContext,
-    Envelope,
     InvalidEnvelope,
     PayloadCollision,
     Queue,
-    Task,
+    RecoveryError,
+    StatementFailed,
     Unauthorized,
 )
-from recovery.cli.options import (
-    ID_CHARACTERS,
-    AsJson,
-    TablePrefix,
-    UrlOrService,
-    explained,
-    one_line,
-    opened,
-    when_there,
-)
+from recovery.cli.files import STANDARD_INPUT, has_unread_input, open_input, position, read_text, text_chunks
+from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, opened
+from recovery.cli.progress import ProgressBar
+from recovery.cli.reader import SUFFIXES, Entry, MessageReader, is_message_file
+from recovery.cli.wait import answered
 from recovery.model.messages import DEFAULT_QUEUE
-from recovery.model.states import DONE
-from recovery.model.suggestions import suggested
-from recovery.queue import pauses
+from recovery.model.validation import JSON_BYTES_MAX, checked_text
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
-NOTICE_SECONDS: Final = 3.0
-"""When to say what a task still waits for."""
-Timeout = Annotated[float, typer.Option(min=0, metavar="SECONDS", help="Give up waiting after this time.")]
+BATCH_MESSAGES: Final = 1_000
+"""Few enough that workers do not wait long for SQLite's write lock."""
+REFUSALS: Final = (InvalidEnvelope, Unauthorized, PayloadCollision)
+ACK_FIELDS: Final = tuple(field.name for field in fields(Ack))
+
+Argument = Annotated[str | None, typer.Argument(metavar="TEXT", hidden=True)]
+SecondArgument = Annotated[str | None, typer.Argument(metavar="FILE", hidden=True)]
+Text = Annotated[
+    str | None, typer.Option("--text", metavar="TEXT", help="Send this text, even if a file has this name.")
+]
+File = Annotated[str | None, typer.Option("--file", metavar="FILE", help="Send the messages in this file.")]
+Attachments = Annotated[
+    list[str] | None, typer.Option("--attach", metavar="FILE", help="Append this file to the text. Can be repeated.")
+]
+Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")]
+MessageId = Annotated[
+    str | None, typer.Option("--id", metavar="NAME", help="The id of TEXT: sent again, it creates no second task.")
+]
 
 
 def send(
     *,
-    text: Annotated[str | None, typer.Argument(metavar="TEXT", hidden=True)] = None,
-    principal: Annotated[
-        str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")
-    ] = None,
+    text: Argument = None,
+    file: SecondArgument = None,
+    principal: Sender = None,
     to: Annotated[str, typer.Option("--to", metavar="QUEUE", help="The queue for the task.")] = DEFAULT_QUEUE,
-    message_id: Annotated[
-        str | None, typer.Option("--id", metavar="NAME", help="The id of TEXT: sent again, it creates no second task.")
-    ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait for the answer, and print it.")] = False,
+    message_id: MessageId = None,
+    text_option: Text = None,
+    file_option: File = None,
+    attachments: Attachments = None,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait for the result, and print it.")] = False,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Send TEXT as a task, or the messages from standard input.
+    """Send TEXT as a task, or the messages in FILE. The FILE - is standard input, which is also the default.
 
-    TEXT becomes the payload {"prompt": TEXT}. Without it, each line of standard input is one message as JSON, for
-    example {"message_id": "m-1", "payload": {"n": 1}}. A message may also have queue, priority, delay, run_at,
-    expires_in, deadline, max_attempts, reply_to and hops.
+    TEXT becomes the payload {"prompt": TEXT}. A FILE after it is appended to it, as with --attach.
 
-    Each message is stored before the next line is read. The first line that is refused ends the command. You can send
-    the whole file again: a message with a message_id is not stored twice.
+    A FILE by itself has JSON Lines, indented objects or a JSON list. A message looks like {"message_id": "m-1",
+    "payload": {"n": 1}}. It may also have queue (or to), priority, delay, run_at, expires_in, deadline, max_attempts,
+    reply_to and hops. The first one that is refused ends the command, and those before it are stored. You can send the
+    whole file again: a message with a message_id is not stored twice.
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")
-    own = {} if principal is None else {"principal": principal, "allowed_sources": {principal}}
+    source = Source(text_option, file_option, attachments or [], message_id)
+    source.add_arguments(text, file)
+    own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     with opened(Queue, url, table_prefix, **own) as queue:
-        if text is not None:
-            message_id = secrets.token_hex(12) if message_id is None else message_id
-            acks = [queue.send(to, {"prompt": text}, message_id=message_id)]
-            report(acks[0], message_id, as_json=as_json, wait=wait)
-        elif sys.stdin.isatty():
-            raise typer.BadParameter("Give a text, or messages on standard input: recovery send --as NAME < FILE")
+        sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait)
+        if source.file is None:
+            sending.send_text(source.prompt(), message_id)
         else:
-            acks = []
-            for ack, message_id in received(queue, to):
-                acks.append(ack)
-                report(ack, message_id, as_json=as_json, wait=wait)
-        if wait:
-            codes = [answered(queue, ack.task_id, WEEK_SECONDS, as_json=as_json) for ack in acks]
-            raise typer.Exit(max(codes, default=0))
+            sending.send_file(source.file)
+        source.warn_of_unused()
+        codes = [answered(queue, task_id, WEEK_SECONDS, as_json=as_json) for task_id in sending.awaited]
+    raise typer.Exit(max(codes, default=0))
 
 
-def received(queue: Queue, to: str) -> Iterator[tuple[Ack, str]]:
-    """Store the messages from standard input one by one. Yield each ack with the message id."""
-    principal = str(queue.settings.principal)
-    for number, line in enumerate(sys.stdin.buffer, 1):
-        if not line.strip():
-            continue
+@dataclass
+class Source:
+    """What to send: a file of messages, or else a text with its attachments."""
+
+    text: str | None
+    file: str | None
+    attachments: list[str]
+    message_id: str | None
+
+    def add_arguments(self, first: str | None, second: str | None) -> None:
+        """Decide what the arguments mean, beside the options."""
+        if sum(value is not None for value in (first, self.text, self.file)) > 1:
+            raise typer.BadParameter("Give only one of an argument, --text and --file.")
+        if second is not None:
+            if second != STANDARD_INPUT and not os.path.lexists(second):
+                raise typer.BadParameter(f"There is no file {second!r}. Put a text of several words in quotes.")
+            self.attachments = [second, *self.attachments]
+        if first is not None and (first == STANDARD_INPUT or is_message_file(first)):
+            self.file = first
+        elif first is not None:
+            self.text = first
+            warn_of_file_name(first)
+        elif self.text is None and self.file is None and not self.attachments:
+            if sys.stdin.isatty():
+                raise typer.BadParameter("Give a text, or a file of messages: recovery send --as NAME FILE")
+            self.file = STANDARD_INPUT
+        if self.file is not None and self.attachments:
+            raise typer.BadParameter("Send one file of messages at a time. Only a text can have attachments.")
+
+    def prompt(self) -> str:
+        """Return the text, then each attachment under its name."""
+        parts = [] if self.text is None else [self.text]
+        for name in self.attachments:
+            content = read_text(name, JSON_BYTES_MAX)
+            if not content:
+                warn(f"The attachment {name!r} is empty.")
+            parts.append(content if name == STANDARD_INPUT else f"{name}:\n{content}")
+        return "\n\n".join(parts)
+
+    def warn_of_unused(self) -> None:
+        """Say what was given, but not sent."""
+        if self.file is not None and self.message_id is not None:
+            warn("--id was not used, because it names a text. In a file, give each message a message_id.")
+        if STANDARD_INPUT not in (self.file, *self.attachments) and has_unread_input():
+            warn("Data on standard input was not sent. Add it with --attach -, or ignore it with </dev/null.")
+
+
+def warn_of_file_name(text: str) -> None:
+    """Warn if a text was probably meant as a file."""
+    if os.path.isfile(text):  # noqa: PTH113 - a Path raises for a long text
+        warn(f"{text!r} has no messages, so its name is sent as a text. To send its content, use --attach.")
+    elif text.lower().endswith((*SUFFIXES, ".json")) and " " not in text:
+        warn(f"There is no file {text!r}, so this is sent as a text. --file and --text say which you mean.")
+
+
+def warn(sentence: str) -> None:
+    """Print a warning."""
+    print(f"Warning: {sentence}", file=sys.stderr, flush=True)
+
+
+@dataclass
+class Sending:
+    """Stores messages, and prints a line for each after its COMMIT."""
+
+    queue: Queue
+    to: str
+    as_json: bool
+    waits: bool
+    awaited: list[str] = field(default_factory=list)
+    _bar: ProgressBar = field(default_factory=ProgressBar)
+    _stored: int = 0
+    _all_have_ids: bool = True
+
+    def send_text(self, prompt: str, message_id: str | None) -> None:
+        """Store one message with a text."""
+        message_id = secrets.token_hex(12) if message_id is None else message_id
+        self._report([self.queue.send(self.to, {"prompt": prompt}, message_id=message_id)], [message_id])
+
+    def send_file(self, name: str) -> None:
+        """Store the messages of a file in batches, without waiting for a batch to fill."""
+        reader = MessageReader({"sender": self.queue.settings.principal, "queue": self.to})
+        with open_input(name) as stream, self._bar:
+            begin = 0
+            for entries in self._batches(reader, text_chunks(stream)):
+                end, size_bytes = position(stream)
+                for at in range(0, len(entries), BATCH_MESSAGES):
+                    self._store(entries[at : at + BATCH_MESSAGES])
+                    if not stream.isatty():
+                        self._bar.update(
+                            f"{self._stored:,} sent", begin + (end - begin) * at / len(entries), size_bytes
+                        )
+                begin = end
+        if not self._stored:
+            warn("The input has no messages. Nothing was sent.")
+
+    def _batches(self, reader: MessageReader, chunks: Iterator[str]) -> Iterator[list[Entry]]:
         try:
-            envelope = parsed(line, {"sender": principal, "queue": to})
-            yield queue.receive(envelope, AuthContext(principal)), envelope.message_id
-        except (InvalidEnvelope, Unauthorized, PayloadCollision) as refusal:
-            stored = "The lines before it are stored. " if number > 1 else ""
-            advice = f"{stored}Correct this line, then send the whole file again."
-            print(f"Error: Line {number} was refused. {refusal} {advice}", file=sys.stderr)
-            raise typer.Exit(1) from refusal
+            yield from reader.batches(chunks)
+        except InvalidEnvelope as error:
+            raise self._stopped(reader.line, reader.item, error) from error
 
-
-def parsed(line: bytes, defaults: dict[str, Any]) -> Envelope:
-    """Return the message of one line. Raises InvalidEnvelope."""
-    try:
-        message = json.loads(line.decode("utf-8-sig"))
-    except (ValueError, RecursionError) as error:
-        raise InvalidEnvelope("It is not valid JSON.") from error
-    if not isinstance(message, dict) or "payload" not in message:
-        raise InvalidEnvelope("It must be a JSON object with a payload.")
-    names = {field.name for field in fields(Envelope)}
-    if not message.keys() <= names:
-        raise InvalidEnvelope(f"It has an unknown field. The fields are {', '.join(sorted(names))}.")
-    return Envelope(**{"message_id": secrets.token_hex(12), **defaults, **message})
-
-
-def report(ack: Ack, message_id: str, *, as_json: bool, wait: bool) -> None:
-    """Say that a message is stored. With --wait, standard output has only the answers."""
-    text = f"{'duplicate' if ack.duplicate else 'stored':<9}  {ack.task_id[:ID_CHARACTERS]}  {message_id!r}"
-    if not (wait and as_json):
-        print(json.dumps(asdict(ack)) if as_json else text, file=sys.stderr if wait else sys.stdout, flush=True)
-
-
-def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
-    """Wait for a task, and print its result. Return the exit code."""
-    until = time.monotonic() + timeout
-
-    def end_within(seconds: float) -> Task:
-        return when_there(lambda: queue.wait(task_id, max(0.0, min(until - time.monotonic(), seconds))), until)
-
-    try:
-        task = end_within(NOTICE_SECONDS)
-    except TimeoutError:
-        reason = when_there(lambda: queue.explain(task_id), until).next
-        if "none was seen" in reason or "paused" in reason:
-            print(f"Waiting: {reason}.", file=sys.stderr, flush=True)
-        task = end_within(timeout)
-    if as_json:
-        print(json.dumps(asdict(task)), flush=True)
-    elif task.state == DONE:
-        print(result_text(task), flush=True)
-        if isinstance(task.result, dict) and isinstance(task.result.get("branch"), str):
-            print(f"Branch: {task.result['branch']}", file=sys.stderr, flush=True)
-    else:
-        command = suggested("show", task.task_id[:ID_CHARACTERS])
-        print(f"Error: The task is {task.state}: {one_line(task.reason)}. See: {command}", file=sys.stderr)
-    return int(task.state != DONE)
-
-
-def result_text(task: Task) -> str:
-    """Return a text as it is, and anything else as JSON. Of an agent's result, this is the answer."""
-    result = task.result
-    if isinstance(result, dict) and isinstance(result.get("answer"), str):
-        result = result["answer"]
-    return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)
-
-
-def wait(
-    *,
-    task_id: Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)] = None,
-    queue_name: Annotated[
-        str | None,
-        typer.Option("--queue", metavar="NAME", help="Wait until this queue has a task that can be claimed."),
-    ] = None,
-    timeout: Timeout = WEEK_SECONDS,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
-    as_json: AsJson = False,
-) -> None:
-    """Wait until a task has ended, and print its result.
-
-    TASK is the id of a task, its first 8 or more characters, or its message id. It exits with 1 if the task was not
-    done, or has not ended in time.
-    """
-    if (task_id is None) == (queue_name is None):
-        raise typer.BadParameter("Name a task, or a queue with --queue.")
-    with opened(Queue, url, table_prefix) as queue:
+    def _store(self, entries: Sequence[Entry]) -> None:
+        """Store messages in one transaction. If one is refused, find it by halving, and store those before it."""
+        envelopes, auth = [entry.envelope for entry in entries], AuthContext(str(self.queue.settings.principal))
         try:
-            if task_id is None:
-                wait_for_work(queue, queue_name or "", timeout)
-                return
-            code = answered(queue, explained(queue, task_id).task_id, timeout, as_json=as_json)
-        except TimeoutError as error:
-            print(f"Error: {error}", file=sys.stderr)
-            code = 1
-    raise typer.Exit(code)
-
-
-def wait_for_work(queue: Queue, name: str, timeout: float) -> None:
-    """Return when a queue has a task that can be claimed. Raises TimeoutError."""
-    until = time.monotonic() + timeout
-    queue.has_open([name])  # Raises Unauthorized if nobody could see here that a task has come.
-    for pause_seconds in pauses(timeout):
-        queues = when_there(lambda: queue.queues(with_ended=False), until)
-        waiting = [one.waiting for one in queues if one.queue == name]
-        if any(waiting):
-            print(f"{waiting[0]} waiting in {name!r}", flush=True)
+            is_one = len(entries) == 1
+            acks = [self.queue.receive(envelopes[0], auth)] if is_one else self.queue.receive_all(envelopes, auth)
+        except RecoveryError as error:
+            if is_one or not isinstance(error, (*REFUSALS, StatementFailed)):
+                raise self._stopped(entries[0].line, entries[0].item, error) from error
+            self._store(entries[: len(entries) // 2])
+            self._store(entries[len(entries) // 2 :])
             return
-        time.sleep(pause_seconds)
-    raise TimeoutError(f"No task has come to {name!r}.")
+        self._all_have_ids &= all(entry.has_own_id for entry in entries)
+        self._report(acks, [envelope.message_id for envelope in envelopes])
+
+    def _report(self, acks: Sequence[Ack], message_ids: Sequence[str]) -> None:
+        """Say that messages are stored. With --wait, standard output has only the results."""
+        self._stored += len(acks)
+        if self.waits:
+            self.awaited += [ack.task_id for ack in acks]
+        if not (self.waits and self.as_json):
+            self._bar.print(list(map(self._line, acks, message_ids)), sys.stderr if self.waits else sys.stdout)
+
+    def _line(self, ack: Ack, message_id: str) -> str:
+        if self.as_json:
+            return json.dumps({name: getattr(ack, name) for name in ACK_FIELDS})  # `asdict` is much slower.
+        return f"{'duplicate' if ack.duplicate else 'stored':<9}  {ack.task_id[:ID_CHARACTERS]}  {message_id!r}"
+
+    def _stopped(self, line: int, item: int, error: RecoveryError) -> typer.Exit:
+        """Say where sending has stopped, why, and how to go on."""
+        is_refused = isinstance(error, REFUSALS)
+        place = f"Line {line}" + (f" (item {item} of the list)" if item else "")
+        sentences = [f"Error: {place} was {'refused' if is_refused else 'not confirmed'}.", str(error)]
+        if self._stored:
+            sentences.append("The messages before it are stored.")
+            without_ids = "Send only the rest: those without a message_id would be stored twice."
+            sentences.append("You can send the whole file again." if self._all_have_ids else without_ids)
+        self._bar.print([" ".join(sentences)], sys.stderr)
+        return typer.Exit(1 if is_refused else 2)

@@ -25,12 +25,12 @@ def test_each_line_becomes_a_task(command):
     ("refused", "reason"),
     [
         ('{"message_id": "' + SECRET, "not valid JSON"),
-        (f'["{SECRET}"]', "must be a JSON object with a payload"),
-        (line("b", **{SECRET: 1}), "an unknown field"),
+        (f'"{SECRET}"', "must be a JSON object with a payload"),
+        (line("b", priorty=SECRET), "unknown field, 'priorty'. Did you mean 'priority'?"),
         (line("b", priority=10), "priority"),
         (line("a", payload={"secret": SECRET}), "already stored with different content"),
     ],
-    ids=["half a line", "a list", "an unknown key", "a wrong value", "the same id"],
+    ids=["half a line", "a text", "an unknown key", "a wrong value", "the same id"],
 )
 def test_a_refused_line_ends_the_command(command, refused, reason):
     """The error has the number of the line, but no content. Only the lines before it are stored."""

@@ -1,0 +1,113 @@
+"""`recovery wait`."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from dataclasses import asdict
+from typing import Annotated, Final
+
+import typer
+
+from recovery import (
+    Queue,
+    Task,
+)
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    TablePrefix,
+    UrlOrService,
+    explained,
+    one_line,
+    opened,
+    when_there,
+)
+from recovery.model.states import DONE
+from recovery.model.suggestions import suggested
+from recovery.queue import pauses
+from recovery.storage.settings import WEEK_SECONDS
+
+NOTICE_SECONDS: Final = 3.0
+"""When to say what a task still waits for."""
+Timeout = Annotated[float, typer.Option(min=0, metavar="SECONDS", help="Give up waiting after this time.")]
+
+
+def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
+    """Wait for a task, and print its result. Return the exit code."""
+    until = time.monotonic() + timeout
+
+    def end_within(seconds: float) -> Task:
+        return when_there(lambda: queue.wait(task_id, max(0.0, min(until - time.monotonic(), seconds))), until)
+
+    try:
+        task = end_within(NOTICE_SECONDS)
+    except TimeoutError:
+        reason = when_there(lambda: queue.explain(task_id), until).next
+        if "none was seen" in reason or "paused" in reason:
+            print(f"Waiting: {reason}.", file=sys.stderr, flush=True)
+        task = end_within(timeout)
+    if as_json:
+        print(json.dumps(asdict(task)), flush=True)
+    elif task.state == DONE:
+        print(result_text(task), flush=True)
+        if isinstance(task.result, dict) and isinstance(task.result.get("branch"), str):
+            print(f"Branch: {task.result['branch']}", file=sys.stderr, flush=True)
+    else:
+        command = suggested("show", task.task_id[:ID_CHARACTERS])
+        print(f"Error: The task is {task.state}: {one_line(task.reason)}. See: {command}", file=sys.stderr)
+    return int(task.state != DONE)
+
+
+def result_text(task: Task) -> str:
+    """Return a text as it is, and anything else as JSON. Of an agent's result, this is the answer."""
+    result = task.result
+    if isinstance(result, dict) and isinstance(result.get("answer"), str):
+        result = result["answer"]
+    return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)
+
+
+def wait(
+    *,
+    task_id: Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)] = None,
+    queue_name: Annotated[
+        str | None,
+        typer.Option("--queue", metavar="NAME", help="Wait until this queue has a task that can be claimed."),
+    ] = None,
+    timeout: Timeout = WEEK_SECONDS,
+    url: UrlOrService,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Wait until a task has ended, and print its result.
+
+    TASK is the id of a task, its first 8 or more characters, or its message id. It exits with 1 if the task was not
+    done, or has not ended in time.
+    """
+    if (task_id is None) == (queue_name is None):
+        raise typer.BadParameter("Name a task, or a queue with --queue.")
+    with opened(Queue, url, table_prefix) as queue:
+        try:
+            if task_id is None:
+                wait_for_work(queue, queue_name or "", timeout)
+                return
+            code = answered(queue, explained(queue, task_id).task_id, timeout, as_json=as_json)
+        except TimeoutError as error:
+            print(f"Error: {error}", file=sys.stderr)
+            code = 1
+    raise typer.Exit(code)
+
+
+def wait_for_work(queue: Queue, name: str, timeout: float) -> None:
+    """Return when a queue has a task that can be claimed. Raises TimeoutError."""
+    until = time.monotonic() + timeout
+    queue.has_open([name])  # Raises Unauthorized if nobody could see here that a task has come.
+    for pause_seconds in pauses(timeout):
+        queues = when_there(lambda: queue.queues(with_ended=False), until)
+        waiting = [one.waiting for one in queues if one.queue == name]
+        if any(waiting):
+            print(f"{waiting[0]} waiting in {name!r}", flush=True)
+            return
+        time.sleep(pause_seconds)
+    raise TimeoutError(f"No task has come to {name!r}.")

@@ -1,0 +1,91 @@
+"""`recovery send` with files, pipes and texts as people give them."""
+
+import json
+import os
+import sys
+from unittest import mock
+
+import pytest
+
+from recovery import Queue
+from recovery.cli.files import has_unread_input
+from tests.plugins.commands import line, on_sqlite
+
+
+def payloads(command):
+    with Queue.open(command.url) as queue:
+        return [task.payload for task in queue.tasks(newest=False)]
+
+
+@on_sqlite
+def test_a_file_of_messages_is_read_and_any_other_argument_is_a_text(command):
+    for name, content in {"a.jsonl": line("a"), "b": line("b"), "data.json": '{"n": 1}', "bad.jsonl": "{x"}.items():
+        (command.folder / name).write_text(content)
+    for arguments in (["a.jsonl"], ["--file", "b"], ["b"], ["-"], ["--text", "a.jsonl"], ["x" * 5000]):
+        ran = command.run("send", "--as", "me", *arguments, stdin=line("c"))
+        assert (ran.code, ran.err) == (0, "")
+    for name in ("data.json", "missing.jsonl"):
+        assert "is sent as a text" in command.run("send", "--as", "me", name).err
+    assert command.run("send", "--as", "me", "bad.jsonl").code == 1
+    for arguments in (["--file", "missing"], ["--file", "."], ["a.jsonl", "b"], ["fix", "it"], ["x", "--text", "y"]):
+        assert command.run("send", "--as", "me", *arguments).code == 2
+    texts = ["a.jsonl", "x" * 5000, "data.json", "missing.jsonl"]
+    assert payloads(command) == [{"n": 1}] * 3 + [{"prompt": text} for text in texts]
+
+
+@on_sqlite
+def test_attachments_follow_the_text(command):
+    (command.folder / "notes").write_text("Zoë", encoding="utf-16")
+    command.run("send", "--as", "me", "Review", "--attach", "-", "--attach", "notes", stdin="DIFF")
+    command.run("send", "--as", "me", "Review", "-", stdin="DIFF")
+    assert "more than 1048576 bytes" in command.run("send", "--as", "me", "--attach", "-", stdin="x" * 2**21).err
+    assert "binary" in command.run("send", "--as", "me", "--attach", "/dev/zero").err
+    assert payloads(command) == [{"prompt": "Review\n\nDIFF\n\nnotes:\nZoë"}, {"prompt": "Review\n\nDIFF"}]
+
+
+@pytest.mark.parametrize("data", ["", "the next line of a shell loop"])
+def test_piped_data_is_noticed_but_not_consumed(data):
+    reading, writing = os.pipe()
+    os.write(writing, data.encode())
+    os.close(writing)
+    with os.fdopen(reading) as pipe, mock.patch.object(sys, "stdin", pipe):
+        assert has_unread_input() == bool(data)
+        assert os.read(reading, 100).decode() == data
+
+
+@on_sqlite
+def test_a_list_from_powershell(command):
+    messages = [{"to": "mail", "run_at": "2090-01-05T08:00:00.0000000+01:00", "payload": {"name": "Zoë"}}]
+    (command.folder / "m.json").write_text(json.dumps(messages, indent=4), encoding="utf-16", newline="\r\n")
+    assert command.run("send", "--as", "me", "m.json").code == 0
+    (task,) = command.run("list", "--json").json_lines()
+    assert (task["queue"], task["available_at"], task["payload"]) == ("mail", 3787282800, {"name": "Zoë"})
+
+
+@on_sqlite
+def test_a_refusal_names_the_true_cause(command):
+    causes = {
+        b'{"payload": {"name": "Zo\xeb"}}': "not text in UTF-8",
+        b'{"payload": {}, "run_at": "2030-01-05 08:00"}': "run_at has no time zone",
+        b'{"payload": {}, "deadline": "05/01/2030"}': "deadline must be an ISO 8601 time",
+        b'{"payload": {}}, "priority": 3}': "follows its closing brace",
+        b'{"payload": {},\n  "priority" 3}': "at line 3, column 14",
+        b'{"payload": {}, "to": "a", "queue": "b"}': "different queues",
+        b'{"payload": ' + b"[" * 1_000_000: "at most 32 levels",
+        b'{"payload": ' + b"1" * 5000 + b"}": "too many digits",
+        b"[" + line("a").encode(): "(item 2 of the list) was refused. The input ends before the ]",
+    }
+    for content, cause in causes.items():
+        (command.folder / "m").write_bytes(line("a").encode() + b"\r\n" + content)
+        ran = command.run("send", "--as", "me", "m")
+        assert (ran.code, ran.err[:14], cause in ran.err) == (1, "Error: Line 2 ", True), ran.err
+    assert command.counts().received == 1
+
+
+def test_a_batch_keeps_exactly_the_messages_before_a_refusal(command):
+    lines = [line(f"m-{number}") for number in range(1100)]
+    lines[0], lines[1050] = '{"payload": {}}', line("m-7", payload={})
+    ran = command.run("send", "--as", "me", stdin="\n".join(lines))
+    assert (ran.code, len(ran.out.splitlines()), command.counts().received) == (1, 1050, 1050)
+    assert "Line 1051 was refused" in ran.err
+    assert "would be stored twice" in ran.err
