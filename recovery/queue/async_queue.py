@@ -7,6 +7,7 @@ import contextvars
 import threading
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, ParamSpec, Self, TypeVar
@@ -20,6 +21,7 @@ from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
 from recovery.queue.joining import AsyncBind, AsyncJoined
 from recovery.queue.queue import NOT_ENDED, Queue, pauses
 from recovery.queue.receiver import Receiver
+from recovery.queue.waking import AsyncAlarm
 from recovery.storage.database import Database
 from recovery.storage.settings import Settings
 
@@ -148,13 +150,16 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods):
         return AsyncJoined(connection, self._opened_sync)
 
     async def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
-        """See `Queue.wait`. While it waits, it needs no thread and no connection."""
+        """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
         await self._opened_sync()
-        for pause_seconds in pauses(timeout_seconds):
-            task = await self._call(self._sync._ended, task_id, by)
-            if task is not None:
-                return task
-            await asyncio.sleep(pause_seconds)
+        alarm = AsyncAlarm()
+        with ExitStack() as stack:
+            for look, pause_seconds in enumerate(pauses(timeout_seconds)):
+                if (task := await self._call(self._sync._ended, task_id, by)) is not None:
+                    return task
+                if look == 0 and pause_seconds:
+                    stack.enter_context(self._sync._watch_end(task_id, alarm.wake))
+                await alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
 
     async def dispatch_once(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from functools import partial
 from os import PathLike
 from typing import Any, Final, Self, cast, overload
@@ -23,15 +24,17 @@ from recovery.model.messages import (
     Unsettled,
     Verdict,
 )
-from recovery.model.validation import checked_seconds
+from recovery.model.validation import checked_names, checked_seconds
 from recovery.operations import maintenance
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.joining import AsyncBind, AsyncJoined, Bind, is_async, joined
 from recovery.queue.methods import Methods
+from recovery.queue.waking import Alarm, Wake, Watches, Watching
 from recovery.repositories import OutboxRepository, TaskRepository
 from recovery.repositories.inbox import NewMessage
 from recovery.repositories.leases import LeaseRepository
+from recovery.storage import watcher
 from recovery.storage.database import Database
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.settings import default_url, is_service
@@ -40,7 +43,7 @@ ROW_LOCK_SECONDS: Final = 0.1
 """How long calls that share a transaction wait for a row that one of them needs."""
 WAIT_SECONDS_MAX: Final = 31_622_400.0
 LOOK_SECONDS: Final = (0.05, 0.5)
-"""How long `wait` pauses before it looks again: at first, and at most."""
+"""How long `wait` sleeps unless it is woken: at first, and at most."""
 
 
 class Queue(Database, Methods):
@@ -50,6 +53,7 @@ class Queue(Database, Methods):
         """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. You dispose of it yourself."""
         super().__init__(engine, **settings)
         self._runner = self._transactions
+        self._watches = Watches(self._transactions, self.settings)
         self._shared_receive = GroupCommit(
             super()._receive_one, partial(self._receive, row_lock_seconds=ROW_LOCK_SECONDS)
         )
@@ -70,6 +74,11 @@ class Queue(Database, Methods):
         from recovery.remote import RemoteQueue
 
         return cast("Self", RemoteQueue(sa.make_url(url), **settings))
+
+    def close(self) -> None:
+        """Close the database. Every later call raises Misconfigured."""
+        watcher.close_if_unused(self._transactions.engine)
+        super().close()
 
     def _receive_one(self, message: NewMessage) -> Ack:
         return self._shared_receive(message)
@@ -111,12 +120,22 @@ class Queue(Database, Methods):
 
         Nothing is changed, and you can call it again. Raises TimeoutError when the time is up, and NotFound.
         """
-        for pause_seconds in pauses(timeout_seconds):
-            task = self._ended(task_id, by)
-            if task is not None:
-                return task
-            time.sleep(pause_seconds)
+        alarm = Alarm()
+        with ExitStack() as stack:
+            for look, pause_seconds in enumerate(pauses(timeout_seconds)):
+                if (task := self._ended(task_id, by)) is not None:
+                    return task
+                if look == 0 and pause_seconds:
+                    stack.enter_context(self._watch_end(task_id, alarm.wake))
+                alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
+
+    def _watch_tasks(self, queues: Sequence[str], wake: Wake) -> Watching:
+        """While the block runs, a thread calls `wake` when a task of these queues may have become claimable."""
+        return self._watches.tasks(checked_names(queues, "queues"), wake)
+
+    def _watch_end(self, task_id: str, wake: Wake) -> Watching:
+        return self._watches.end(task_id, wake)
 
     def _ended(self, task_id: str, by: Actor) -> Task | None:
         return self._transactions.read(lambda connection: self._tasks(connection).ended(task_id, by))

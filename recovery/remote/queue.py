@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import re
+import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import fields, replace
 from typing import Any, Final
 from urllib.parse import parse_qs, urlencode
@@ -36,8 +38,10 @@ from recovery.model.validation import (
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
+from recovery.queue.waking import Wake, Watches, Watching
 from recovery.remote.client import Client, in_path
 from recovery.remote.protocol import from_json, missing_in_first_service
+from recovery.remote.waking import long_polling
 from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
 from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
 from recovery.storage.settings import Settings
@@ -45,6 +49,9 @@ from recovery.storage.transactions import Transactions
 
 WAIT_SECONDS: Final = 50.0
 """For how long a request may ask the service to wait. Many proxies end those that take a minute."""
+WATCH_SECONDS: Final = 20.0
+WATCHED_ENDS_MAX: Final = 16
+"""How many coroutines in `wait` get a long poll, which takes a thread. Any others only poll."""
 WORKER_BYTES: Final = 60
 """How much of a worker's name is used: the service puts the principal before it."""
 
@@ -74,6 +81,8 @@ class RemoteQueue(Queue):
         limits = {limit: token[limit] for limit in ("lease_seconds", "json_bytes_max")}
         self.settings = Settings(principal=name, allowed_sources={name}, **limits)
         self._runner = self._transactions = _NoDatabase()
+        self._watches = Watches(self._transactions, self.settings)
+        self._long_polls = threading.Semaphore(WATCHED_ENDS_MAX)
 
     def __repr__(self) -> str:
         return "Queue(service)"
@@ -201,6 +210,19 @@ class RemoteQueue(Queue):
         path = f"/tasks/{_checked_task_id(task_id)}?wait={wait_seconds:.3f}"
         answer = self._call("GET", path, task_id=task_id, wait_seconds=wait_seconds)
         return from_json(Task, answer) if answer["state"] in TASK_ENDED else None
+
+    def _watch_tasks(self, queues: Sequence[str], wake: Wake) -> Watching:
+        first, *others = checked_names(queues, "queues")
+        path = f"/queues/{in_path(first)}/claimable?{urlencode({'wait': WATCH_SECONDS, 'also': others}, doseq=True)}"
+        return long_polling(lambda: self._call("GET", path, wait_seconds=WATCH_SECONDS), wake)
+
+    @contextmanager
+    def _watch_end(self, task_id: str, wake: Wake) -> Iterator[None]:
+        with ExitStack() as stack:
+            if self._long_polls.acquire(blocking=False):
+                stack.callback(self._long_polls.release)
+                stack.enter_context(long_polling(lambda: self._ended(task_id, None, WATCH_SECONDS), wake))
+            yield
 
     def explain(self, task_id: str) -> Explanation:
         if not is_text_key(task_id):

@@ -10,7 +10,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from recovery.errors import StatementFailed
-from recovery.storage import clock
+from recovery.storage import clock, topics
 from recovery.storage.backends import backend_of
 from recovery.storage.backends.sql import json_values
 from recovery.storage.settings import Settings
@@ -29,6 +29,11 @@ class Repository:
         """Run a statement that may contain `clock.NOW`."""
         now = clock.host_time(self.connection, self.settings.clock)
         return self.connection.execute(statement, {"now": now, **parameters})
+
+    def announce(self, topic: str) -> None:
+        """Wake those who watch a topic, when this transaction has committed."""
+        if self.settings.clock is None:
+            topics.add_changed(self.connection, topic)
 
     def insert(self, table: sa.Table, rows: Sequence[Mapping[str, Any]]) -> None:
         """Insert rows that have the same columns."""

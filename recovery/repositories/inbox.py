@@ -19,6 +19,7 @@ from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Env
 from recovery.model.validation import checked_int, checked_seconds, checked_text, checked_time, encoded_json
 from recovery.repositories.base import Repository
 from recovery.repositories.outbox import OutboxRepository
+from recovery.storage import topics
 from recovery.storage.backends.sql import server_time
 from recovery.storage.clock import host_time
 from recovery.storage.settings import Settings
@@ -127,6 +128,8 @@ class InboxRepository(Repository):
                 }
             )
         self.insert(self.tables.tasks, tasks)
+        for queue in {message.queue for _, message in messages}:
+            self.announce(topics.of_queue(queue))
         OutboxRepository(self.connection, self.settings).add(replies, now)
 
     def _beyond_budget(self, messages: Sequence[tuple[int, NewMessage]]) -> set[int]:

@@ -19,7 +19,7 @@ from recovery.model.messages import Claim, Delivery
 from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.journal import JournalRepository, Kind
-from recovery.storage import backends
+from recovery.storage import backends, topics
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, overdue_at
 
@@ -27,7 +27,7 @@ OVERDUE_MAX: Final = 100
 """How many overdue rows a claim updates first (clause 3.6)."""
 DECISIVE: Final = (
     "number", "state", "fence", "owner", "attempts", "claimed_at", "lease_until",
-    "max_attempts", "deadline", "reply_to", "resumes",  # of tasks
+    "queue", "max_attempts", "deadline", "reply_to", "resumes",  # of tasks
     "failing_since", "ended_at", "last_error",  # of replies
 )  # fmt: skip
 """The columns that decide what may happen to a row."""
@@ -126,6 +126,8 @@ class LeaseRepository(Repository):
             "last_error": reason,
         }
         self.update(self.table, rows, **pending, **values)
+        for row in rows:
+            self.announce(topics.of_queue(row.queue) if self.table is self.tables.tasks else topics.OUTBOX)
         JournalRepository(self.connection, self.settings).add(self.subject, rows, reason, kind=kind)
 
     def overdue_ids(self) -> Sequence[str]:

@@ -16,6 +16,7 @@ from recovery.model.messages import Delivery, Reply
 from recovery.model.validation import checked_int, checked_names, checked_text, safe_text
 from recovery.repositories.journal import REPLAY, REPLY, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows
+from recovery.storage import topics
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state
 from recovery.storage.settings import Settings
@@ -57,6 +58,8 @@ class OutboxRepository(LeaseRepository):
             for number, recipient, result in ended
         ]
         self.insert(self.table, rows)
+        if rows:
+            self.announce(topics.OUTBOX)
 
     def claim(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
         """Claim the reply that has waited longest, of all or of these recipients."""
@@ -163,6 +166,7 @@ class OutboxRepository(LeaseRepository):
         journal.add_action(REPLAY, row, by, why)
         new: dict[str, Any] = {"state": states.PENDING, "attempts": 0, "failing_since": None, "ended_at": None}
         self.update(self.table, [row], available_at=row.now, **new)
+        self.announce(topics.OUTBOX)
 
     def replies(
         self, limit: int, state: str | None = None, recipient: str | None = None, after: Reply | None = None

@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from recovery.model.messages import WorkerStatus
 from recovery.model.validation import checked_names, checked_text, safe_text
 from recovery.repositories.base import Repository
+from recovery.storage import topics
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import is_running
 
@@ -69,6 +70,7 @@ class WorkerRepository(Repository):
         """Let tasks of a queue be claimed again. Return False if it was not paused."""
         pauses = self.tables.pauses
         deleted = self.execute(sa.delete(pauses).where(pauses.c.queue == checked_text(queue, "queue")))
+        self.announce(topics.of_queue(queue))
         return deleted.rowcount > 0
 
 

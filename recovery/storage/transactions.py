@@ -23,7 +23,7 @@ from recovery.errors import (
     RecoveryError,
     Unavailable,
 )
-from recovery.storage import backends
+from recovery.storage import backends, topics
 from recovery.storage.backends import BEGIN_OPTION, Begin, Phase
 
 R = TypeVar("R")
@@ -52,9 +52,9 @@ class Transactions:
         self._engines: dict[Begin, sa.Engine] = {}
         reset_after_fork(self)
 
-    def read(self, work: Work[R]) -> R:
+    def read(self, work: Work[R], *, by_index: bool = False) -> R:
         """Run work that only reads."""
-        return self._run(work, Begin(False, self._busy_seconds, self._busy_seconds), repeatable=False)
+        return self._run(work, Begin(False, self._busy_seconds, self._busy_seconds, by_index), repeatable=False)
 
     def write(
         self,
@@ -121,6 +121,7 @@ class Transactions:
             backends.allow_commit(connection)
             transaction.commit()
             self._backend.check_commit(connection)
+            _notify(connection)
         except Exception as error:  # noqa: BLE001 - it is raised again, or translated
             is_read = phase == "commit" and not begin.write  # Nothing is in doubt.
             failure = self._failure(connection, error, "work" if is_read else phase)
@@ -189,7 +190,9 @@ class Savepoints:
 
     def _in_savepoint(self, work: Work[R]) -> R:
         with self._connection.begin_nested():
-            return work(self._connection)
+            answer = work(self._connection)
+            _notify(self._connection)
+            return answer
 
     def _checked_backend(self) -> backends.Backend:
         """Check the connection. Sends nothing."""
@@ -222,6 +225,11 @@ class Savepoints:
                     "The database aborted your transaction (deadlock or conflict). Roll back, then run all of it again."
                 ) from error
             raise backends.translate(self._backend, error, "work") from error
+
+
+def _notify(connection: sa.Connection) -> None:
+    if changed := topics.pop_changed(connection):
+        backends.backend_of(connection).notify(connection, changed)
 
 
 def _roll_back(connection: sa.Connection, phase: Phase) -> None:

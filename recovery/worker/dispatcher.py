@@ -11,8 +11,9 @@ from recovery.errors import Fenced, RecoveryError
 from recovery.model.messages import Delivery, Dispatched
 from recovery.model.validation import NAMES_MAX
 from recovery.queue import Queue, delivery
+from recovery.queue.waking import Alarm
 from recovery.repositories.outbox import ABSENT_SECONDS
-from recovery.worker.loop import NO_ANSWER, Loop
+from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop
 
 
 class Dispatcher(Loop):
@@ -32,8 +33,26 @@ class Dispatcher(Loop):
         self._queue, self._receiver = queue, receiver
         self._recipients, self._report = recipients, report
         self._absent: dict[str | None, float] = {}
+        self._alarm = Alarm()
         self.has_failed = False
         """Whether a reply could not be delivered for good."""
+
+    def run(self, *, drain: bool = False, once: bool = False) -> None:
+        """See `Loop.run`. A new reply wakes the dispatcher."""
+        with self._queue._watches.replies(self._recipients, self._alarm.wake):
+            super().run(drain=drain, once=once)
+
+    def stop(self) -> None:
+        """End after the current delivery."""
+        super().stop()
+        self._alarm.wake()
+
+    def pause_until_work(self) -> None:
+        """Sleep until a reply can be claimed, or it is time to poll."""
+        if self._clock is None:
+            self._alarm.sleep(PAUSE_SECONDS)
+        else:
+            self.pause()
 
     def step(self) -> bool:
         """Deliver one reply."""

@@ -66,7 +66,7 @@ class Loop:
                         return
                     self.heard()
                     if not worked:
-                        self.pause()
+                        self.pause_until_work()
                 except NO_ANSWER as error:
                     self.pause_after(error)
 
@@ -84,6 +84,10 @@ class Loop:
         while not self.stopping and (left := until - time.monotonic()) > 0:
             time.sleep(min(left, STEP_SECONDS))
         self.after_gap(self.now() - began_at - seconds)
+
+    def pause_until_work(self) -> None:
+        """Wait after a step that found nothing to do."""
+        self.pause()
 
     def pause_after(self, error: RecoveryError) -> None:
         """Wait until the database may answer again."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import sqlalchemy as sa
 from sqlalchemy.exc import DBAPIError, StatementError
@@ -33,6 +33,25 @@ class Begin:
     busy_seconds: float
     row_lock_seconds: float
     by_index: bool = False
+
+
+class Changes(NamedTuple):
+    """The topics that have changed, those that may have, and when to read again at the latest (monotonic time)."""
+
+    certain: Collection[str]
+    possible: Collection[str]
+    read_at: float
+
+
+class Listener(Protocol):
+    """Learns of the commits of other connections."""
+
+    socket: int | None
+    """Becomes readable when there is news."""
+
+    def read(self, topics: Collection[str]) -> Changes:
+        """Return what has changed since the last call, without waiting. `topics` are those of interest."""
+        ...
 
 
 class Backend(Protocol):
@@ -109,6 +128,14 @@ class Backend(Protocol):
 
     def check_commit(self, connection: sa.Connection) -> None:
         """Raise CommitUnknown if the server has warned that the commit may not be on its standby."""
+        ...
+
+    def notify(self, connection: sa.Connection, topics: Collection[str]) -> None:
+        """Tell listeners of changed topics: now, or in a transaction when that commits."""
+        ...
+
+    def listener(self, pooled: sa.PoolProxiedConnection) -> Listener | None:
+        """Make a listener of a connection that nothing else uses. Return None if it cannot be one."""
         ...
 
     def insert(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -25,8 +25,8 @@ from recovery.errors import (
     StatementFailed,
     Unavailable,
 )
-from recovery.storage.backends import postgresql_silence
-from recovery.storage.backends.base import BEGIN_OPTION, Begin, Phase, refuse_autocommit
+from recovery.storage.backends import postgresql_notices, postgresql_silence
+from recovery.storage.backends.base import BEGIN_OPTION, Begin, Listener, Phase, refuse_autocommit
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -193,6 +193,17 @@ class PostgreSQL:
             raise CommitUnknown(
                 "The change is stored on this server, but the wait for the synchronous standby was cancelled."
             )
+
+    def notify(self, connection: sa.Connection, topics: Collection[str]) -> None:
+        if connection.in_transaction():
+            postgresql_notices.notify_at_commit(connection, topics)
+        else:
+            postgresql_notices.notify_now(connection, topics)
+
+    def listener(self, pooled: sa.PoolProxiedConnection) -> Listener | None:
+        # Behind a pooler, LISTEN would stay on a connection that other clients get.
+        driver = pooled.driver_connection
+        return postgresql_notices.Notices(driver) if _is_direct(driver, driver) else None
 
     def insert(
         self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]

@@ -10,7 +10,7 @@ import os
 import random
 import sqlite3
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
@@ -33,8 +33,16 @@ from recovery.errors import (
     StatementFailed,
     Unavailable,
 )
-from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_write_lock
-from recovery.storage.backends.base import BEGIN_OPTION, BUSY_SECONDS, Begin, Phase, is_autocommit, refuse_autocommit
+from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_notices, sqlite_write_lock
+from recovery.storage.backends.base import (
+    BEGIN_OPTION,
+    BUSY_SECONDS,
+    Begin,
+    Listener,
+    Phase,
+    is_autocommit,
+    refuse_autocommit,
+)
 from recovery.storage.backends.sqlite_drivers import execute, hide_parameters, in_transaction, sleep_of
 from recovery.storage.backends.sqlite_locks import LockedFiles
 
@@ -234,6 +242,12 @@ class SQLite:
         if not begin.write and sqlite_locks.has_lost_locks():
             raise LocksLost
 
+    def notify(self, connection: sa.Connection, topics: Collection[str]) -> None:
+        pass
+
+    def listener(self, pooled: sa.PoolProxiedConnection) -> Listener | None:
+        return sqlite_notices.DataVersion(pooled.driver_connection, lambda: _leave_if_replaced(pooled))
+
     def insert(
         self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]
     ) -> sa.CursorResult[Any]:
@@ -284,17 +298,22 @@ def _try_to_set_wal(driver: Any) -> str | None:
 
 def _check_file(connection: sa.Connection) -> None:
     """Raise Unavailable if the file was deleted or replaced. This is once for all connections of the pool."""
-    files: LockedFiles | None = connection.info.get(FILES)
+    if _leave_if_replaced(connection.connection):
+        error = Unavailable("The database file was deleted or replaced. Nothing was changed. Call again.")
+        connection.engine.pool._invalidate(connection.connection, error)
+        connection.invalidate()
+        raise error
+
+
+def _leave_if_replaced(pooled: sa.PoolProxiedConnection) -> bool:
+    """Return whether the file was deleted or replaced. If so, its log is removed, and the connection must be closed."""
+    files: LockedFiles | None = pooled.info.get(FILES)
     if files is None or not sqlite_locks.is_replaced(files):
-        return
-    error = Unavailable("The database file was deleted or replaced. Nothing was changed. Call again.")
-    pooled = connection.connection
+        return False
     with suppress(Exception):  # If the file was only moved, this makes it complete.
         pooled.cursor().execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     sqlite_locks.remove_old_log(files)
-    connection.engine.pool._invalidate(pooled, error)
-    connection.invalidate()
-    raise error
+    return True
 
 
 def _set_busy_timeout(connection: sa.Connection, seconds: float) -> None:

@@ -1,0 +1,101 @@
+"""What a caller can be woken for, and alarms to sleep on until then."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import TypeAlias
+
+from recovery.model.validation import checked_names
+from recovery.repositories.outlooks import ANY_RECIPIENT, OutlookRepository
+from recovery.storage import topics
+from recovery.storage.settings import Settings
+from recovery.storage.transactions import Transactions
+from recovery.storage.watcher import Outlook, Watch, watching
+
+Wake: TypeAlias = Callable[[], object]
+Watching: TypeAlias = AbstractContextManager[None]
+
+
+class Watches:
+    """Contexts in which a background thread calls `wake`. It may call too often, and after an outage too late.
+
+    With a `ManualClock` they do nothing.
+    """
+
+    def __init__(self, transactions: Transactions, settings: Settings) -> None:
+        self._transactions, self._settings = transactions, settings
+        self._of_queues = partial(self._look, OutlookRepository.of_queues)
+        self._of_recipients = partial(self._look, OutlookRepository.of_recipients)
+        self._of_tasks = partial(self._look, OutlookRepository.of_tasks)
+
+    def tasks(self, queues: Sequence[str], wake: Wake, *, competes: bool = False) -> Watching:
+        """Wake when a task is claimable. Of many callers that compete, and leave with a task, only a few are woken."""
+        watch = partial(Watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes)
+        return self._watching([watch(topics.of_queue(name), key=name) for name in queues])
+
+    def replies(self, recipients: Sequence[str] | None, wake: Wake) -> Watching:
+        """Wake when `claim_reply` would return a reply."""
+        default = [self._settings.principal or ANY_RECIPIENT]
+        names = default if recipients is None else recipients and checked_names(recipients, "recipients")
+        return self._watching([Watch(topics.OUTBOX, self._of_recipients, name, wake) for name in names])
+
+    def end(self, task_id: str, wake: Wake) -> Watching:
+        """Wake when a task, or its latest retry, has ended."""
+        return self._watching([Watch(topics.OUTBOX, self._of_tasks, task_id, wake)])
+
+    def claimable(self, queues: Sequence[str]) -> list[str]:
+        """Return the queues that have a claimable task now."""
+        return [name for name, outlook in self._of_queues(queues).items() if outlook.ready_seconds is not None]
+
+    def _watching(self, watches: Sequence[Watch]) -> Watching:
+        return watching(self._transactions.engine, watches) if self._settings.clock is None else nullcontext()
+
+    def _look(
+        self, method: Callable[[OutlookRepository, Collection[str]], dict[str, Outlook]], keys: Collection[str]
+    ) -> dict[str, Outlook]:
+        return self._transactions.read(
+            lambda connection: method(OutlookRepository(connection, self._settings), keys), by_index=True
+        )
+
+
+class Alarm:
+    """Lets a thread sleep until it is woken. Unlike an Event, it is safe with signal handlers."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[None] = SimpleQueue()
+
+    def wake(self) -> None:
+        """End the current sleep, or else the next one."""
+        if self._calls.empty():
+            self._calls.put(None)
+
+    def sleep(self, seconds: float) -> bool:
+        """Sleep for at most this time. Return whether `wake` has ended it."""
+        try:
+            self._calls.get(timeout=seconds)
+        except Empty:
+            return False
+        return True
+
+
+class AsyncAlarm:
+    """The same for a coroutine."""
+
+    def __init__(self) -> None:
+        self._loop, self._woken = asyncio.get_running_loop(), asyncio.Event()
+
+    def wake(self) -> None:
+        """End the current sleep, or else the next one. Any thread may call this."""
+        if not self._woken.is_set():
+            self._loop.call_soon_threadsafe(self._woken.set)
+
+    async def sleep(self, seconds: float) -> None:
+        """Sleep for at most this time."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._woken.wait()
+        self._woken.clear()
