@@ -5,10 +5,14 @@
 
 from __future__ import annotations
 
+import sys
+from functools import partial
 from typing import Any
 
 from alembic import context
+from alembic.operations import Operations
 
+from recovery.storage import release_905cba8
 from recovery.storage.backends import parse_url
 from recovery.storage.migrate import upgrade
 from recovery.storage.schema import tables
@@ -17,12 +21,21 @@ from recovery.storage.settings import default_url
 attributes = context.config.attributes
 extra = context.get_x_argument(as_dictionary=True)
 prefix = tables(attributes.get("table_prefix", extra.get("prefix", ""))).prefix
+report = attributes.get("report", partial(print, file=sys.stderr))
 
 
 def run(**how: Any) -> None:
     """Run the revisions in the transaction that is open, or print their statements."""
     context.configure(version_table=f"{prefix}recovery_version", transactional_ddl=True, table_prefix=prefix, **how)
+    migration = context.get_context()
+    # Commands such as `alembic current` come here too, and must change nothing.
+    upgrades = "connection" in how and migration.opts["fn"].__name__ == "upgrade"
     with context.begin_transaction():
+        if attributes.get("converts") or (upgrades and release_905cba8.has_tables(how["connection"], prefix)):
+            with Operations.context(migration):
+                release_905cba8.convert(migration, prefix, context.script.get_revision("0001").module.upgrade, report)
+        if upgrades and (revision := migration.get_current_revision()) not in (None, context.get_head_revision()):
+            report(f"Applying the revisions after {revision}.")
         context.run_migrations()
 
 

@@ -21,19 +21,28 @@ File = Annotated[Path, typer.Argument(metavar="FILE", hidden=True)]
 DAY_SECONDS = 86_400
 
 
+def _progress(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
 def migrate(
     *,
     sql: Annotated[bool, typer.Option("--sql", help="Print the SQL statements and change nothing.")] = False,
+    from_revision: Annotated[
+        str | None, typer.Option("--from", metavar="REVISION", help="With --sql: upgrade tables of this revision.")
+    ] = None,
     url: Url,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
     """Create the tables, or upgrade them to this release."""
+    if from_revision is not None and not sql:
+        raise typer.BadParameter("--from needs --sql. An upgrade finds the revision by itself.")
     if sql:
-        statements = migration_sql(url, table_prefix=table_prefix)
+        statements = migration_sql(url, table_prefix=table_prefix, from_revision=from_revision)
         print(json.dumps({"sql": statements}) if as_json else statements)
         return
-    revision = recovery.migrate(url, table_prefix=table_prefix)
+    revision = recovery.migrate(url, table_prefix=table_prefix, report=_progress)
     print(json.dumps({"revision": revision}) if as_json else f"{shown(url)} is ready.")
 
 
@@ -75,7 +84,7 @@ def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
 
     Stop everything that uses the database first. What was running when the copy was made can be claimed again.
     """
-    recovery.restore(url, file, table_prefix=table_prefix)
+    recovery.restore(url, file, table_prefix=table_prefix, report=_progress)
     print(f"{shown(url)} is as it was in {file}.")
 
 

@@ -16,6 +16,7 @@ import typer
 from typer.core import TyperCommand
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
+from recovery.cli.local_file import default_url_with_hint
 from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.suggestions import suggested, suggesting
 from recovery.operations.explain import printable
@@ -29,7 +30,7 @@ def _url(text: str, callback: Callable[[str], str] | None = None) -> Any:
     return typer.Option(
         "--url",
         metavar="URL",
-        default_factory=default_url,
+        default_factory=default_url_with_hint,
         show_default=False,
         help=text + DEFAULT,
         callback=callback,

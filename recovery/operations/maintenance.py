@@ -17,7 +17,7 @@ from recovery.repositories import WorkerRepository
 from recovery.repositories.old import OldRepository
 from recovery.storage import backends
 from recovery.storage.backends import sqlite_copies
-from recovery.storage.migrate import migrate
+from recovery.storage.migrate import log, migrate
 from recovery.storage.schema import tables
 from recovery.storage.settings import Settings, data_folder, default_url
 from recovery.storage.transactions import Transactions
@@ -62,11 +62,18 @@ def backup(engine: sa.Engine, file: str | PathLike[str]) -> None:
     _translated(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
 
 
-def restore(url: str | sa.URL | None, file: str | PathLike[str], *, table_prefix: str = "") -> None:
+def restore(
+    url: str | sa.URL | None,
+    file: str | PathLike[str],
+    *,
+    table_prefix: str = "",
+    report: Callable[[str], object] = log.info,
+) -> None:
     """Replace a SQLite database by a copy that `Queue.backup` has made.
 
     Running tasks can then be claimed again, and every claim from before is invalid for ever. Without a URL, this is the
-    database that `Queue.open()` uses. Raises Busy while any process has the database open.
+    database that `Queue.open()` uses. Raises Busy while any process has the database open. The copy of an earlier
+    release is upgraded, with progress to `report`.
     """
     target = backends.parse_url(url or default_url())
     if target.get_backend_name() != "sqlite":
@@ -82,11 +89,11 @@ def restore(url: str | sa.URL | None, file: str | PathLike[str], *, table_prefix
         # Everything is prepared in a copy of the copy, so that the database changes at once or not at all.
         prepared = target.set(database=str(Path(folder) / "prepared.db"), query={})
         sqlite_copies.copy_file(target, Path(file), Path(folder) / "prepared.db")
-        _prepare(prepared, table_prefix)
+        _prepare(prepared, table_prefix, report)
         sqlite_copies.replace(target, Path(folder) / "prepared.db", path)
 
 
-def _prepare(url: sa.URL, table_prefix: str) -> None:
+def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) -> None:
     """Upgrade a copy to this release, and end all claims in it."""
     engine = backends.open_engine(url)
     try:
@@ -95,7 +102,7 @@ def _prepare(url: sa.URL, table_prefix: str) -> None:
         engine.dispose()
     if not has_tables:
         raise Misconfigured("The file has no tables of recovery. Choose a file that recovery backup has written.")
-    migrate(url, table_prefix=table_prefix)
+    migrate(url, table_prefix=table_prefix, report=report)
     engine = backends.open_engine(url)
     try:
         settings = Settings(table_prefix=table_prefix)

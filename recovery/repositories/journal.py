@@ -14,6 +14,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import Repository
+from recovery.storage.clock import NOW_ONCE
 
 TASK: Final = "task"
 REPLY: Final = "reply"
@@ -23,6 +24,8 @@ REPLAY: Final = "replay"
 """Subjects of entries. The last three say who has done this, and why."""
 DATABASE: Final = "database"
 """The subject of entries with the number 0: tasks were deleted, or a copy was restored."""
+UPGRADE: Final = "upgrade"
+"""The subject of one more such entry: the tables of release 905cba8 were converted."""
 
 
 class Kind(StrEnum):
@@ -78,6 +81,12 @@ class JournalRepository(Repository):
         times = {"claimed_at": row.now, "ended_at": row.now}
         entry = {"number": row.number, "fence": row.fence, "attempt": row.attempts, **action, **times}
         self.insert(self.tables.journal, [entry])
+
+    def is_retained(self, seconds: float) -> bool:
+        """Whether all rows count as younger than this. The age of those of release 905cba8 begins at the upgrade."""
+        journal = self.tables.journal
+        upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
+        return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
 
     def of_message(self, number: int) -> Sequence[Any]:
         """Return the attempts at a task and at its delivery, oldest first."""

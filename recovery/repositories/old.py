@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import among_parameter, is_among
-from recovery.repositories.journal import DATABASE
+from recovery.repositories.journal import DATABASE, JournalRepository
 from recovery.repositories.tasks import NOT_RESUMABLE, TaskRepository
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, first_fence, in_state, is_running
@@ -29,6 +29,8 @@ class OldRepository(TaskRepository):
         Return the number to go on after, or None at the end, and how many were deleted. A task and its retries go
         together. If they are more than 100, the first task goes last.
         """
+        if JournalRepository(self.connection, self.settings).is_retained(self.settings.retention_seconds):
+            return None, 0
         page = self.execute(_first_tasks(self.tables), after=number, limit=DELETED_MAX).all()
         until = page[0].now - self.settings.retention_seconds if page else 0.0
         deleted: list[Any] = []
@@ -75,6 +77,8 @@ class OldRepository(TaskRepository):
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
         """Delete up to 1,000 receipts that are twice as old as tasks may be. Return the last id, or None at the end."""
+        if JournalRepository(self.connection, self.settings).is_retained(2 * self.settings.retention_seconds):
+            return None
         receipts = self.tables.receipts
         is_old = receipts.c.received_at <= NOW_ONCE - 2 * self.settings.retention_seconds
         page = sa.select(receipts.c.reply_id).where(receipts.c.reply_id > reply_id, is_old)

@@ -156,12 +156,13 @@ class OutboxRepository(LeaseRepository):
         message = f"message {own_message_id(row.message_id)!r}"
         if row.state != states.DEAD:
             raise WrongState(f"The reply to {message} is {row.state}. Only a dead one can be replayed.")
-        if self.stored(row.number).created_at + self.settings.retention_seconds <= row.now:
+        journal = JournalRepository(self.connection, self.settings)
+        is_old = self.stored(row.number).created_at + self.settings.retention_seconds <= row.now
+        if is_old and not journal.is_retained(self.settings.retention_seconds):
             raise WrongState(
                 f"The reply to {message} is too old: its receiver may have deleted the receipt, and would store "
                 "the reply a second time."
             )
-        journal = JournalRepository(self.connection, self.settings)
         journal.add(self.subject, [row], row.last_error or "", ended_at=row.ended_at)
         journal.add_action(REPLAY, row, by, why)
         new: dict[str, Any] = {"state": states.PENDING, "attempts": 0, "failing_since": None, "ended_at": None}

@@ -8,7 +8,7 @@ from typing import Any, Self
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, SchemaMismatch
-from recovery.storage import backends
+from recovery.storage import backends, release_905cba8
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings, default_url
 from recovery.storage.transactions import Transactions
@@ -114,6 +114,8 @@ def check_schema(connection: sa.Connection, tables: Tables) -> None:
     revision = stored_revision(connection, tables)
     if revision is None:
         raise SchemaMismatch("The tables of recovery are missing. Run: recovery migrate")
+    if revision == release_905cba8.REVISION:
+        raise SchemaMismatch("The tables are those of release 905cba8. Stop its processes, then run: recovery migrate")
     if revision < VERSION:
         raise SchemaMismatch(
             f"The tables have revision {revision}, and this release needs {VERSION}. Run: recovery migrate"

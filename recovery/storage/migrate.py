@@ -6,6 +6,7 @@ The revisions are in `migrations/`. Alembic is imported only here, when it is ne
 from __future__ import annotations
 
 import io
+import logging
 import random
 import time
 from collections.abc import Callable
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
-from recovery.storage import backends
+from recovery.storage import backends, release_905cba8
 from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.schema import VERSION, tables
 from recovery.storage.settings import data_folder, default_url
@@ -24,23 +25,29 @@ from recovery.storage.transactions import Transactions
 if TYPE_CHECKING:
     from alembic.config import Config
 
+log = logging.getLogger("recovery")
+
 WAIT_SECONDS: Final = 60.0
 """How long to wait for another process that upgrades the same database, or for its readers."""
+DEPENDENT_OBJECTS: Final = "2BP01"
 NAME_TAKEN: Final = (
     "The database already has a table or index with a name that recovery needs. Choose a table_prefix. "
     "Nothing was changed."
 )
 
 
-def migrate(url: str | sa.URL | None = None, *, table_prefix: str = "") -> str:
+def migrate(
+    url: str | sa.URL | None = None, *, table_prefix: str = "", report: Callable[[str], object] = log.info
+) -> str:
     """Create or upgrade the tables and, on SQLite, the file. Return the revision. If it raises, nothing was changed.
 
     Without a URL, this is the database that `Queue.open()` uses. The tables of a newer release stay as they are.
+    During an upgrade, `report` is called with lines of progress.
     """
 
     def run_revisions(connection: sa.Connection) -> None:
         if (stored_revision(connection, tables(table_prefix)) or "") < VERSION:
-            _run_alembic("upgrade", _config(table_prefix, connection=connection))
+            _run_alembic(_config(table_prefix, connection=connection, report=report), "head")
 
     return upgrade(url or default_url(), table_prefix, run_revisions)
 
@@ -70,6 +77,12 @@ def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Co
     except StatementFailed as error:
         if "already exists" in str(error.__cause__) or "there is already" in str(error.__cause__):
             raise Misconfigured(NAME_TAKEN) from error.__cause__
+        details = getattr(backends.original(error.__cause__ or error), "diag", None)
+        if details is not None and details.sqlstate == DEPENDENT_OBJECTS:
+            raise Misconfigured(
+                f"The upgrade has to replace a table, but {details.message_detail}. Drop that, upgrade, and create it "
+                "again. Nothing was changed."
+            ) from error.__cause__
         raise
     finally:
         engine.dispose()
@@ -85,12 +98,16 @@ def _prepare_database(engine: sa.Engine) -> None:
         raise
 
 
-def migration_sql(url: str | sa.URL, *, table_prefix: str = "") -> str:
-    """Return the statements that create the tables. Connects to nothing."""
+def migration_sql(url: str | sa.URL, *, table_prefix: str = "", from_revision: str | None = None) -> str:
+    """Return the statements that create the tables, or upgrade those of `from_revision`. Connects to nothing."""
     tables(table_prefix)
+    if from_revision is not None and not (len(from_revision) == len(VERSION) and from_revision.isdecimal()):
+        raise Misconfigured(f"A revision is a number from 0001 to {VERSION}, as in the table recovery_version.")
     text = io.StringIO()
     dialect = backends.parse_url(url).get_backend_name()
-    _run_alembic("upgrade", _config(table_prefix, text, dialect=dialect), sql=True)
+    converts = from_revision == release_905cba8.REVISION
+    revisions = "head" if from_revision is None else f"{'0001' if converts else from_revision}:head"
+    _run_alembic(_config(table_prefix, text, dialect=dialect, converts=converts, report=log.debug), revisions, sql=True)
     return text.getvalue()
 
 
@@ -106,15 +123,15 @@ def _repeated_while_busy(upgrade: Callable[[], str]) -> str:
         time.sleep(random.uniform(0.1, 1.0))
 
 
-def _run_alembic(command_name: str, config: Config, *, sql: bool = False) -> None:
+def _run_alembic(config: Config, revisions: str, *, sql: bool = False) -> None:
     from alembic import command
     from alembic.util import CommandError
 
     try:
-        getattr(command, command_name)(config, "head", sql=sql)
+        command.upgrade(config, revisions, sql=sql)
     except CommandError as error:
         if "locate revision" in str(error):
-            raise SchemaMismatch("The tables were made by a newer release. Upgrade recovery.") from error
+            raise SchemaMismatch(f"This release knows only the revisions 0001 to {VERSION}.") from error
         raise Misconfigured(str(error)) from error
 
 

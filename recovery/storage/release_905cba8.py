@@ -1,0 +1,137 @@
+"""Convert the tables of release 905cba8, which are keyed by task id, into those of revision 0001.
+
+This cannot be a revision, because that release had a 0001 of its own. Like a revision, it names every column itself.
+The rows never leave the database, so the memory needed does not depend on their number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import sqlalchemy as sa
+
+if TYPE_CHECKING:
+    from alembic.runtime.migration import MigrationContext
+
+REVISION: Final = "0002"
+BATCH_TASKS: Final = 25_000
+NUMBER_MAX: Final = 2**63 - 1
+REPLACED: Final = ("journal", "outbox", "tasks", "inbox", "receipts")
+
+# In the statements, {p} is the prefix of the tables, and {old} that of the old ones once they are renamed.
+WORDS: Final = {
+    "sqlite": {"now": "(julianday('now') - 2440587.5) * 86400", "greatest": "max", "as_json": "json_quote"},
+    "postgresql": {"now": "extract(epoch FROM clock_timestamp())", "greatest": "greatest", "as_json": "to_json"},
+}
+BEFORE: Final = {
+    # Without the first, the application's own views and foreign keys would follow the renamed tables.
+    "sqlite": ("PRAGMA legacy_alter_table = ON", "PRAGMA cache_size = -32768"),
+    "postgresql": (
+        # Otherwise each batch may read the whole tables.
+        *(f"SET LOCAL {name} = off" for name in ("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin")),
+        *(f"ALTER INDEX pk_{{p}}{name} RENAME TO pk_{{old}}{name}" for name in REPLACED),
+    ),
+}
+SET_ASIDE: Final = (
+    *(f"ALTER TABLE {{p}}{name} RENAME TO {{old}}{name}" for name in REPLACED),
+    *(f"DROP INDEX IF EXISTS ix_{{p}}{name}" for name in ("tasks_claimable", "outbox_claimable", "outbox_lease")),
+)
+FOR_EACH_BATCH: Final = (
+    """INSERT INTO {p}inbox (number, task_id, sender, message_id, fingerprint, payload, hops)
+    SELECT t.arrival, t.task_id, i.principal, i.message_id, i.fingerprint, coalesce(t.payload, '{{}}'), t.hops
+    FROM {old}tasks t JOIN {old}inbox i ON i.task_id = t.task_id
+    WHERE {batch}""",
+    """INSERT INTO {p}tasks (number, queue, priority, max_attempts, received_at, deadline, reply_to, resumes, state,
+        available_at, attempts, fence, owner, claimed_at, lease_until, ended_at, last_error)
+    SELECT t.arrival, coalesce(t.queue, 'default'), coalesce(t.priority, 0), t.max_attempts, t.received_at, t.deadline,
+        (SELECT sender FROM {p}inbox WHERE number = t.arrival), CASE t.state WHEN 'pending' THEN -1 ELSE 0 END,
+        t.state, t.available_at, t.attempts,
+        CASE WHEN t.ended_at IS NULL THEN {greatest}(t.fence, {floor}) ELSE t.fence END,
+        coalesce(t.owner, t.last_owner),
+        (SELECT max(at) FROM {old}journal WHERE task_id = t.task_id AND to_state = 'running' AND fence = t.fence),
+        t.lease_until, t.ended_at, t.last_error
+    FROM {old}tasks t
+    WHERE {batch}""",
+    # The result is cut out of the reply, so that the reply keeps its bytes: 26 characters stand before it, and the
+    # status and 90 more after it.
+    """INSERT INTO {p}outbox (number, result, recipient, state, available_at, attempts, fence, owner, claimed_at,
+        lease_until, ended_at, last_error)
+    SELECT t.arrival,
+        coalesce(substr(o.payload, 27, length(o.payload) - length(o.status) - 116), t.result,
+            CAST({as_json}(t.reason) AS text), 'null'),
+        (SELECT sender FROM {p}inbox WHERE number = t.arrival), o.state, o.available_at, o.attempts,
+        CASE o.state WHEN 'sent' THEN o.fence ELSE {greatest}(o.fence, {floor}) END,
+        coalesce(o.owner, o.last_owner),
+        (SELECT max(at) FROM {old}journal WHERE task_id = t.task_id AND to_state = 'sending' AND fence = o.fence),
+        o.lease_until, o.settled_at, o.last_error
+    FROM {old}tasks t JOIN {old}outbox o ON o.task_id = t.task_id
+    WHERE {batch}""",
+    # The old journal has every state change. The new one has only the attempts that the rows above do not show.
+    """INSERT INTO {p}journal (number, subject, fence, attempt, owner, claimed_at, ended_at, reason)
+    SELECT t.arrival, e.subject, e.fence, e.attempt, coalesce(c.owner, e.owner, ''), coalesce(c.at, e.at), e.at,
+        CASE e.why WHEN 'lease over' THEN 'lease expired' ELSE e.why END
+    FROM {old}tasks t JOIN {old}journal e ON e.task_id = t.task_id
+        LEFT JOIN {old}journal c ON c.task_id = e.task_id AND c.fence = e.fence AND c.to_state = e.from_state
+    WHERE {batch} AND e.from_state IN ('running', 'sending') AND e.to_state = 'pending'""",
+)
+FINISH: Final = (
+    # A receipt now also says that its effect was applied. The two were always stored together.
+    """INSERT INTO {p}receipts (reply_id, content_hash, payload, received_at)
+    SELECT reply_id, content_hash, coalesce(payload, ''), received_at FROM {old}receipts""",
+    # The fences of new tasks, and the retention, begin at this entry.
+    """INSERT INTO {p}journal (number, subject, fence, attempt, owner, claimed_at, ended_at, reason)
+    VALUES (0, 'upgrade', {floor}, 0, '', {now}, {now}, '')""",
+    "DROP TABLE {p}effects",
+    "DROP TABLE {p}fence_floor",
+    *(f"DROP TABLE {{old}}{name}" for name in REPLACED),
+    "UPDATE {p}recovery_version SET version_num = '0001'",
+)
+AFTER: Final = {
+    "sqlite": ("PRAGMA legacy_alter_table = OFF",),
+    "postgresql": (
+        "SELECT setval(pg_get_serial_sequence('{p}inbox', 'number'), max(number)) FROM {p}inbox",
+        "ANALYZE {p}inbox, {p}tasks, {p}outbox, {p}journal",
+    ),
+}
+
+
+def has_tables(connection: sa.Connection, prefix: str) -> bool:
+    """Whether the tables are those of this release. The name of their revision cannot say that."""
+    inspector = sa.inspect(connection)
+    if not all(inspector.has_table(prefix + name) for name in ("recovery_version", "inbox")):
+        return False
+    return "principal" in {column["name"] for column in inspector.get_columns(f"{prefix}inbox")}
+
+
+def convert(
+    context: MigrationContext, prefix: str, create_tables: Callable[[], None], report: Callable[[str], object]
+) -> None:
+    """Convert the tables in the open transaction, or print the statements. `create_tables` runs revision 0001."""
+    dialect, old = context.dialect.name, f"{prefix}recovery_old_"
+    floor = f"(SELECT coalesce(max(floor), 0) FROM {prefix}fence_floor)"
+
+    def run(*statements: str, batch: str = "") -> None:
+        for statement in statements:
+            context.execute(statement.format(p=prefix, old=old, floor=floor, batch=batch, **WORDS[dialect]))
+
+    run(*BEFORE[dialect], *SET_ASIDE)
+    create_tables()
+    connection = None if context.as_sql else context.connection
+    for after, last in [(-1, NUMBER_MAX)] if connection is None else _batches(connection, f"{old}tasks", report):
+        run(*FOR_EACH_BATCH, batch=f"t.arrival > {after} AND t.arrival <= {last}")
+    report("Copying the receipts, and dropping the old tables.")
+    run(*FINISH, *AFTER[dialect])
+
+
+def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
+    """Yield the numbers between which each batch lies, and report it once it is converted."""
+    total = connection.exec_driver_sql(f"SELECT count(*) FROM {tasks}").scalar_one()
+    report(f"Converting {total:,} tasks of release 905cba8.")
+    after = -1
+    for converted in range(0, total, BATCH_TASKS):
+        batch = f"SELECT arrival FROM {tasks} WHERE arrival > {after} ORDER BY arrival LIMIT {BATCH_TASKS}"
+        last = connection.exec_driver_sql(f"SELECT max(arrival) FROM ({batch}) AS batch").scalar_one()
+        yield after, last
+        after = last
+        report(f"{min(total, converted + BATCH_TASKS):,} of {total:,} tasks converted.")

@@ -1,0 +1,82 @@
+"""Databases that earlier releases wrote.
+
+`released/` has a SQLite file and a PostgreSQL dump of each, and as JSON what that release itself said about them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import sqlalchemy as sa
+
+FOLDER = Path(__file__).parent / "released"
+REVISIONS = {"905cba8": "0002", "2c0ea14": "0001"}
+WRITTEN_AT = 1_790_000_002.0
+TABLE = re.compile(
+    r"(?<![a-z])(?=inbox|tasks|outbox|journal|receipts|effects|fence_floor|checkpoints|pauses|tokens|workers"
+    r"|recovery_version)"
+)
+"""Where a prefix belongs in a dump. No value in the samples has one of these words."""
+
+
+def load(release, url, prefix=""):
+    """Fill an empty database, and return what the release said about it."""
+    parsed = sa.make_url(url)
+    if parsed.get_backend_name() == "postgresql":
+        run_script(url, TABLE.sub(prefix, (FOLDER / f"{release}.sql").read_text("utf-8")))
+    elif prefix:
+        with closing(sqlite3.connect(f"{(FOLDER / f'{release}.db').as_uri()}?immutable=1", uri=True)) as sample:
+            run_script(url, TABLE.sub(prefix, "\n".join(sample.iterdump())))
+    else:
+        shutil.copyfile(FOLDER / f"{release}.db", parsed.database)
+    return json.loads((FOLDER / f"{release}.{parsed.get_backend_name()}.json").read_text("utf-8"))
+
+
+def run_script(url, script):
+    """Run statements as `sqlite3` or `psql` would."""
+    parsed = sa.make_url(url)
+    if parsed.get_backend_name() == "sqlite":
+        with closing(sqlite3.connect(parsed.database)) as connection:
+            connection.executescript(script)
+        return
+    plain = parsed.set(drivername="postgresql").render_as_string(hide_password=False)
+    with psycopg.connect(plain, autocommit=True) as connection:
+        for part in re.split(r"^(COPY .*?)^\\\.\n", script, flags=re.MULTILINE | re.DOTALL):
+            if part.startswith("COPY "):
+                statement, _, rows = part.partition("\n")
+                with connection.cursor().copy(statement) as copy:
+                    copy.write(rows)
+            elif part:
+                connection.execute(part)
+
+
+def grow(url, count):
+    """Add copies of the first task to the sample of 905cba8: done, with a delivered reply, its receipt and history."""
+    is_sqlite = url.startswith("sqlite")
+    task_id = "lower(hex(randomblob(32)))" if is_sqlite else "md5('a' || n) || md5('b' || n)"
+    first = "task_id = (SELECT task_id FROM tasks WHERE arrival = 1)"
+    script = f"""
+    {"PRAGMA cache_size = -500000;" if is_sqlite else ""}
+    BEGIN;
+    CREATE TEMPORARY TABLE ids AS
+        WITH RECURSIVE numbers(n) AS (SELECT 101 UNION ALL SELECT n + 1 FROM numbers WHERE n < {100 + count})
+        SELECT n, {task_id} AS id FROM numbers;
+    INSERT INTO inbox SELECT id, principal, 'copy ' || n, kind, fingerprint, NULL, NULL FROM ids, inbox WHERE {first};
+    INSERT INTO tasks SELECT id, n, queue, priority, state, payload, deadline, hops, max_attempts, attempts, fence,
+        available_at, owner, lease_until, last_owner, last_error, result, reason, received_at, ended_at
+        FROM ids, tasks WHERE {first};
+    INSERT INTO outbox SELECT 'reply:' || id, id, n, status, replace(payload, task_id, id), state, max_attempts,
+        attempts, fence, available_at, owner, lease_until, last_owner, last_error, created_at, settled_at
+        FROM ids, outbox WHERE {first};
+    INSERT INTO journal SELECT 6 * n + seq, at, id, subject, from_state, to_state, owner, fence, attempt, why
+        FROM ids, journal WHERE {first} ORDER BY 1;
+    INSERT INTO receipts SELECT reply_id, task_id, payload, settled_at FROM outbox WHERE arrival > 100;
+    INSERT INTO effects SELECT reply_id, settled_at FROM outbox WHERE arrival > 100;
+    COMMIT;"""
+    run_script(url, script)

@@ -1,0 +1,225 @@
+"""The databases of earlier releases are upgraded whole (9.1)."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import shutil
+import signal
+import time
+from dataclasses import asdict
+from functools import partial
+
+import pytest
+import sqlalchemy as sa
+
+import recovery
+from recovery import AuthContext, Envelope, ManualClock, Misconfigured, Queue, Receiver, SchemaMismatch, migrate
+from recovery.storage.migrate import migration_sql
+from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.plugins.processes import exit_code, fork
+from tests.upgrade import samples
+from tests.upgrade.catalogs import catalog
+from tests.upgrade.test_migrations import alembic
+
+DAY = 86_400
+each_release = pytest.mark.parametrize("release", samples.REVISIONS)
+
+
+def opened(url, prefix="", at=samples.WRITTEN_AT):
+    """Open a sample, by default at the time when it was written."""
+    senders = {"agent-a", "agent-é"}
+    return Queue.open(url, table_prefix=prefix, clock=ManualClock(at), allowed_sources=senders)
+
+
+def catalog_of(url):
+    """Return every table, column, constraint and index."""
+    engine = recovery.open_engine(url)
+    try:
+        return catalog(engine)
+    finally:
+        engine.dispose()
+
+
+def check_rows(queue, release, told):
+    """Tasks and replies have every value that their release reported."""
+    replies = {reply.reply_id: reply for reply in queue.replies(limit=100_000)}
+    for old in told["tasks"] + told["replies"]:
+        new = asdict(replies[old["reply_id"]] if "reply_id" in old else queue.task(old["task_id"]))
+        expected = {name: old[name] for name in old.keys() & new.keys()}
+        if release == "905cba8":
+            expected["owner"] = old["last_owner"]
+            if "reply_id" not in old:
+                expected |= {name: json.loads(old[name] or "null") for name in ("payload", "result")}
+        assert {name: new[name] for name in expected} == expected
+
+
+@each_release
+@pytest.mark.parametrize("prefix", ["", "a_prefix_of_24_letters__"])
+def test_9_1_nothing_is_lost_or_done_twice(empty_url, database_url, release, prefix):
+    """Rows are as they were, old messages and replies are duplicates, and work goes on."""
+    told = samples.load(release, empty_url, prefix)
+    with pytest.raises(SchemaMismatch, match="recovery migrate"):
+        opened(empty_url, prefix)
+    migrate(empty_url, table_prefix=prefix)
+    assert prefix or catalog_of(empty_url) == catalog_of(database_url)
+    with opened(empty_url, prefix) as queue, Receiver.open(empty_url, table_prefix=prefix) as receiver:
+        check_rows(queue, release, told)
+        assert "token" not in told or queue.access(told["token"]) is not None
+        for task in queue.tasks():
+            if task.root is None:
+                fields = {"hops": task.hops, "max_attempts": task.max_attempts}
+                again = Envelope(task.message_id, task.sender, task.payload, task.deadline, **fields)
+                assert queue.receive(again, AuthContext(task.sender)).duplicate
+        (sent,) = queue.replies(state="sent")
+        assert receiver.accept(sent.reply_id, sent.payload).duplicate
+        assert receiver.effect_count() == 1
+        assert not queue.receive(Envelope("new", "agent-a", {}), AuthContext("agent-a")).duplicate
+    with opened(empty_url, prefix, samples.WRITTEN_AT + 100) as queue:
+        fences = {claim.message_id: claim.fence for claim in queue.claim_batch("new worker", 20)}
+        assert (fences["running"], fences["later"], fences["new"]) == (2, 2, 1)
+
+
+def test_9_1_the_history_of_905cba8(empty_url):
+    """Every state change of the old journal is in a timeline. The upgrade reports its progress."""
+    told = samples.load("905cba8", empty_url)
+    engine = recovery.open_engine(empty_url)
+    with engine.connect() as connection:
+        journal = connection.exec_driver_sql("SELECT * FROM journal ORDER BY seq").all()
+    engine.dispose()
+    lines = []
+    migrate(empty_url, report=lines.append)
+    assert "10 of 10 tasks converted." in lines
+
+    def facts(changes):
+        return [(one.at, one.subject, one.from_state, one.to_state, one.fence, one.attempt) for one in changes]
+
+    with opened(empty_url) as queue:
+        for task_id in (task["task_id"] for task in told["tasks"]):
+            assert facts(queue.explain(task_id).timeline) == facts(row for row in journal if row.task_id == task_id)
+        last = queue.explain("later").timeline[-1]
+        assert (last.owner, last.reason) == ("worker-1", "temporary")
+
+
+def test_9_1_a_raised_fence_floor_and_the_other_0001(empty_url):
+    """No fence at or below the floor of 905cba8 is given. Its tables are known by their columns."""
+    samples.load("905cba8", empty_url)
+    samples.run_script(empty_url, "UPDATE fence_floor SET floor = 50; UPDATE recovery_version SET version_num = '0001'")
+    migrate(empty_url)
+    with opened(empty_url, at=samples.WRITTEN_AT + 100) as queue:
+        queue.receive(Envelope("new", "agent-a", {}), AuthContext("agent-a"))
+        assert [claim.fence for claim in [*queue.claim_batch("w", 20), queue.claim_reply("d")]] == [51] * 6
+
+
+def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
+    """905cba8 never deleted anything, so its users get the whole retention to choose one."""
+    samples.load("905cba8", empty_url)
+    long_ago = "UPDATE tasks SET received_at = 1, ended_at = 0 * ended_at + 2; UPDATE receipts SET received_at = 3"
+    samples.run_script(empty_url, long_ago)
+    migrate(empty_url)
+    for days, deleted, receipts in ((29, 0, 1), (31, 6, 1), (61, 0, 0)):
+        with opened(empty_url, at=time.time() + days * DAY) as queue, Receiver.open(empty_url) as receiver:
+            assert (queue.purge(), receiver.effect_count()) == (deleted, receipts)
+            if days == 29:
+                queue.replay(queue.replies(state="dead")[0].reply_id)
+
+
+@each_release
+@pytest.mark.parametrize("way", ["sql", pytest.param("alembic", marks=pytest.mark.proof)])
+def test_9_1_other_ways_to_upgrade(empty_url, database_url, release, way):
+    """Printed statements, and Alembic's own command, have the same effect."""
+    told = samples.load(release, empty_url)
+    if way == "sql":
+        samples.run_script(empty_url, migration_sql(empty_url, from_revision=samples.REVISIONS[release]))
+    else:
+        alembic("upgrade", "head", RECOVERY_URL=empty_url)
+    assert catalog_of(empty_url) == catalog_of(database_url)
+    with opened(empty_url) as queue:
+        check_rows(queue, release, told)
+
+
+@only_sqlite
+@each_release
+def test_8_10_restore_an_older_backup(database_url, tmp_path, release):
+    """The database is upgraded, and the backup is not."""
+    told = samples.load(release, f"sqlite:///{tmp_path}/backup.db")
+    recovery.restore(database_url, tmp_path / "backup.db")
+    with opened(database_url) as queue:
+        assert {reply.payload for reply in queue.replies()} == {reply["payload"] for reply in told["replies"]}
+        assert queue.explain("running").task.state == "pending"
+    assert (tmp_path / "backup.db").read_bytes() == (samples.FOLDER / f"{release}.db").read_bytes()
+
+
+@only_postgresql
+def test_9_1_a_view_of_the_old_tables(empty_url):
+    """Nothing of the application's own is dropped. The error names it."""
+    samples.load("905cba8", empty_url)
+    samples.run_script(empty_url, "CREATE VIEW backlog AS SELECT task_id FROM tasks")
+    before = catalog_of(empty_url)
+    with pytest.raises(Misconfigured, match="view backlog"):
+        migrate(empty_url)
+    assert catalog_of(empty_url) == before
+
+
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_the_default_database_of_905cba8(tmp_path, monkeypatch, is_ours):
+    """Without a URL, a command mentions ./recovery.db if that is one of ours, and leaves it alone."""
+    from typer.testing import CliRunner
+
+    from recovery.cli.app import app
+
+    monkeypatch.chdir(tmp_path)
+    if is_ours:
+        shutil.copy(samples.FOLDER / "905cba8.db", "recovery.db")
+    else:
+        samples.run_script("sqlite:///recovery.db", "CREATE TABLE other (id integer)")
+    runner = CliRunner(env={"RECOVERY_URL": None, "HOME": f"{tmp_path}/home", "XDG_DATA_HOME": None})
+    assert ("--url sqlite:///recovery.db" in runner.invoke(app, ["migrate"]).stderr) == is_ours
+    assert runner.invoke(app, ["migrate", "--sql", "--url", "sqlite:///other.db"]).stderr == ""
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "recovery.db"]
+
+
+def contents(url):
+    """Return the catalog and all rows, except the entry with the time of the upgrade."""
+    engine = recovery.open_engine(url)
+    with engine.connect() as connection:
+        names = sa.inspect(connection).get_table_names()
+        rows = {name: connection.exec_driver_sql(f"SELECT * FROM {name}").all() for name in names}
+    engine.dispose()
+    return catalog_of(url), {name: {tuple(row) for row in rows[name] if "upgrade" not in row} for name in names}
+
+
+@pytest.mark.proof
+def test_9_1_killed_at_ten_random_moments(backend, new_database):
+    """The database is the old one or the new one, row by row, and the next upgrade succeeds."""
+    original = new_database()
+    samples.load("905cba8", original)
+    samples.grow(original, 3_000)
+
+    def copy():
+        url = new_database()
+        if backend == "sqlite":
+            shutil.copy(sa.make_url(original).database, sa.make_url(url).database)
+        else:
+            samples.load("905cba8", url)
+            samples.grow(url, 3_000)
+        return url
+
+    migrate(new_database())  # Imports Alembic, so that no kill is spent on that.
+    undisturbed, began_at = copy(), time.monotonic()
+    assert exit_code(fork(partial(migrate, undisturbed))) == 0
+    seconds = time.monotonic() - began_at
+    old, new = contents(original), contents(undisturbed)
+    moments, kills = random.Random(1), 0
+    while kills < 10:
+        url = copy()
+        child = fork(partial(migrate, url))
+        time.sleep(moments.uniform(0, seconds))
+        os.kill(child, signal.SIGKILL)
+        kills += exit_code(child) == -signal.SIGKILL
+        if backend == "postgresql":  # Wait until the server has ended the transaction.
+            samples.run_script(url, "BEGIN; LOCK TABLE recovery_version; COMMIT")
+        assert contents(url) in (old, new)
+        migrate(url)
+        assert contents(url) == new
