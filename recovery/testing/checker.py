@@ -1,0 +1,64 @@
+"""Judges a run by the contract: what every process was told against what the tables say in the end."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import Final
+
+from recovery.testing import rules
+from recovery.testing.evidence import FINISHING, GIVING_UP, MAX_HOPS, Evidence, Violation
+from recovery.testing.history import UNKNOWN, Operation
+from recovery.testing.tables import Place, find_damage, read_queue, read_receiver
+
+RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType({rule.__name__.replace("_", " "): rule for rule in rules.ALL})
+"""Every rule by the name that its violations have. Its docstring says what must be true."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resolved:
+    """How many operations with an unknown outcome turned out to be stored, and how many not."""
+
+    done: int
+    not_done: int
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The violations, what became of unknown outcomes, the checks that were not made, and the evidence."""
+
+    violations: tuple[Violation, ...]
+    resolved: Resolved
+    not_run: tuple[str, ...]
+    evidence: Evidence
+
+
+def judge(evidence: Evidence) -> list[Violation]:
+    """Return the violations of all rules."""
+    return [Violation(name, *finding) for name, rule in RULES.items() for finding in rule(evidence)]
+
+
+def check(
+    operations: Sequence[Operation],
+    queue: Place,
+    receiver: Place,
+    *,
+    own_effects: str | None = None,
+    max_hops: int = MAX_HOPS,
+    drained: bool = False,
+) -> Verdict:
+    """Read the tables of the queue and the receiver, and compare them with the histories of all actors.
+
+    `own_effects` names a table in the receiver's database with a column `reply_id` and a row for each effect. `drained`
+    says that the actors went on until nothing was left to do. Raises SQLAlchemy's errors if a table cannot be read.
+    """
+    evidence = Evidence(operations, read_queue(queue), read_receiver(receiver, own_effects), max_hops, drained)
+    damage = [find_damage(url) for url in {queue.url, receiver.url}]
+    violations = judge(evidence)
+    violations += [Violation("database is whole", "database", line) for lines in damage for line in lines or ()]
+    unknown = evidence.named("receive", "cancel", "accept", *FINISHING, *GIVING_UP, events=(UNKNOWN,))
+    stored = Counter(map(evidence.is_stored, unknown))
+    not_run = ("the integrity of PostgreSQL's files (use pg_amcheck)",) if None in damage else ()
+    return Verdict(tuple(violations), Resolved(stored[True], stored[False]), not_run, evidence)

@@ -1,0 +1,207 @@
+"""Histories and tables, with the questions that several rules ask.
+
+The formats of the contract are written down again here, so that a mistake of the library is not repeated.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, NamedTuple
+
+from recovery.testing.history import ENDINGS, OK, UNKNOWN, Operation
+from recovery.testing.tables import QueueRows, ReceiverRows, Row
+
+TASK: Final = "task"
+REPLY: Final = "reply"
+ENDED: Final = ("done", "failed", "cancelled", "expired", "hop_limit")
+MAX_HOPS: Final = 16
+CLAIMING: Final = ("claim", "finish_and_claim", "resume", "claim_reply")
+FINISHING: Final = ("finish", "finish_and_claim")
+GIVING_UP: Final = ("fail", "release", "settle")
+NOT_REFUSED: Final = (OK, UNKNOWN)
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    """A broken rule, the task, reply or database for which it was broken, and what was seen."""
+
+    rule: str
+    subject: str
+    seen: str
+
+    def __str__(self) -> str:
+        return f"{self.rule}: {self.subject}: {self.seen}"
+
+
+class ClaimKey(NamedTuple):
+    """Names one claim on a task or on its reply."""
+
+    subject: str
+    task_id: str
+    fence: int
+
+    @property
+    def name(self) -> str:
+        return f"{self.subject} {self.task_id}"
+
+
+class Grant(NamedTuple):
+    """A claim as an actor was told of it."""
+
+    key: ClaimKey
+    owner: str
+    attempt: int
+    lease_until: float
+    operation: Operation
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """All that the rules look at. `drained` says that the actors went on until nothing was left to do."""
+
+    operations: Sequence[Operation]
+    queue: QueueRows
+    receiver: ReceiverRows
+    max_hops: int = MAX_HOPS
+    drained: bool = False
+
+    def named(self, *names: str, events: Collection[str] = ENDINGS) -> Iterator[Operation]:
+        """The operations with one of these names and outcomes."""
+        return (call for call in self.operations if call.name in names and call.event in events)
+
+    def answered(self, *names: str) -> Iterator[Operation]:
+        """The operations with one of these names that returned."""
+        return self.named(*names, events=(OK,))
+
+    @cached_property
+    def message_by_id(self) -> dict[str, Row]:
+        return {row["task_id"]: row for row in self.queue.inbox}
+
+    @cached_property
+    def task_by_id(self) -> dict[str, Row]:
+        return {row["task_id"]: row for row in self.queue.tasks}
+
+    @cached_property
+    def reply_by_task(self) -> dict[str, Row]:
+        return {row["task_id"]: row for row in self.queue.outbox}
+
+    @cached_property
+    def receipt_by_id(self) -> dict[str, Row]:
+        return {row["reply_id"]: row for row in self.receiver.receipts}
+
+    @cached_property
+    def effect_counts(self) -> Counter[str]:
+        """How often each reply took effect. Without a table of the receiver's own, its receipt is the effect."""
+        own = self.receiver.own_effects
+        return Counter(self.receipt_by_id.keys() if own is None else own)
+
+    @cached_property
+    def stored_claims(self) -> dict[ClaimKey, Row]:
+        """Every claim that the tables know, by task and fence: the last in its row, earlier ones in the journal."""
+        rows = [(TASK, row) for row in self.queue.tasks] + [(REPLY, row) for row in self.queue.outbox]
+        rows += [(row["subject"], row) for row in self.queue.journal if row["subject"] in (TASK, REPLY)]
+        claims = {
+            ClaimKey(subject, row["task_id"], row["fence"]): row
+            for subject, row in rows
+            if row["number"] and row["claimed_at"] is not None
+        }
+        return dict(sorted(claims.items()))
+
+    @cached_property
+    def grants(self) -> list[Grant]:
+        """Every claim that an actor or a handler was given."""
+        return [
+            Grant(
+                ClaimKey(subject_of(call), claim["task_id"], claim["fence"]),
+                call.asked["owner"],
+                claim["attempt"],
+                claim["lease_until"],
+                call,
+            )
+            for call in self.answered(*CLAIMING, "handle")
+            for claim in call.answered["claims"]
+        ]
+
+    @cached_property
+    def lease_ends(self) -> dict[ClaimKey, float]:
+        """The end of the last known lease of each claim. Workers renew and release their handlers' claims unseen."""
+        ends = {grant.key: grant.lease_until for grant in self.grants if grant.operation.name != "handle"}
+        for call in self.answered("renew", "renew_reply"):
+            ends[claim_key(call)] = max(ends.get(claim_key(call), 0), call.answered["lease_until"])
+        return ends
+
+    @cached_property
+    def requests(self) -> dict[tuple[str, str], list[Operation]]:
+        """For each stored message, result and cancellation, the operations that asked for exactly that."""
+        requests = defaultdict(list)
+        for call in self.named("receive", "cancel", "handle", *FINISHING):
+            if self.is_stored(call):
+                change = {"receive": "received", "cancel": "cancelled"}.get(call.name, "done")
+                requests[task_of(call), change].append(call)
+        return dict(requests)
+
+    def is_stored(self, call: Operation) -> bool:
+        """Whether the tables hold what an operation asked for."""
+        if call.name == "accept":
+            receipt = self.receipt_by_id.get(call.asked["reply_id"])
+            return receipt is not None and sha256(receipt["payload"]) == call.asked["payload"]
+        task = self.task_by_id.get(task_of(call))
+        if task is None:
+            return False
+        if call.name == "receive":
+            return self._is_received(call)
+        if call.name == "cancel":
+            return bool(task["state"] == "cancelled")
+        if call.name in GIVING_UP:
+            return self.stored_claims.get(claim_key(call), {}).get("ended_at") is not None
+        return self._is_finished(call, task)
+
+    def _is_received(self, call: Operation) -> bool:
+        message = self.message_by_id.get(task_of(call))
+        if message is None:
+            return False
+        content = {"payload": sha256(message["payload"]), "fingerprint": message["fingerprint"]}
+        return all(call.asked.get(name, value) == value for name, value in content.items())
+
+    def _is_finished(self, call: Operation, task: Row) -> bool:
+        reply = self.reply_by_task.get(task["task_id"])
+        if reply is None or task["state"] != "done" or sha256(reply["result"]) != call.asked["result"]:
+            return False
+        # A worker may resume its handler's claim, which raises the fence.
+        resumes = max(0, task["resumes"]) if call.name == "handle" else 0
+        return bool(task["owner"] == call.asked["owner"] and 0 <= task["fence"] - call.asked["fence"] <= resumes)
+
+
+def subject_of(call: Operation) -> str:
+    """Whether an operation concerns a task or a reply."""
+    return REPLY if call.name in ("claim_reply", "renew_reply", "settle") else TASK
+
+
+def claim_key(call: Operation) -> ClaimKey:
+    """The claim that was passed to an operation."""
+    return ClaimKey(subject_of(call), call.asked["task_id"], call.asked["fence"])
+
+
+def task_of(call: Operation) -> str:
+    """The id of the task that an operation concerns (clause 2.9)."""
+    return call.asked.get("task_id") or digest([call.asked["principal"], call.asked["message_id"]])
+
+
+def canonical(value: Any) -> str:
+    """Canonical JSON (clause 2.9)."""
+    return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+
+
+def sha256(text: str) -> str:
+    """The hash of a text."""
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def digest(value: Any) -> str:
+    """The hash of a JSON value."""
+    return sha256(canonical(value))

@@ -1,0 +1,134 @@
+"""What a process asked and was told, as JSON lines in a file of its own: one line before a call, one after it.
+
+A line has `actor`, `id` and `name` of the operation, `event` (`invoke`, then `ok`, `fail` or `unknown`), `at` (seconds
+since the epoch) and `said` (the arguments or the answer). Payloads and results appear only as hashes.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final, Self
+
+INVOKE: Final = "invoke"
+OK: Final = "ok"
+FAIL: Final = "fail"
+UNKNOWN: Final = "unknown"
+ENDINGS: Final = (OK, FAIL, UNKNOWN)
+
+
+class DamagedHistory(Exception):
+    """A line of a history cannot be read, or does not fit the lines before it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """One call of one actor. If the process died during it, `event` is `unknown` and `ended` is None."""
+
+    actor: str
+    number: int
+    name: str
+    begun: float
+    asked: Mapping[str, Any]
+    event: str = UNKNOWN
+    ended: float | None = None
+    answered: Mapping[str, Any] = field(default_factory=dict)
+
+    def __str__(self) -> str:
+        return f"{self.actor} operation {self.number} ({self.name}, {self.event})"
+
+
+class History:
+    """Writes the history of one process to a new file. Threads may share it.
+
+    Every line survives `kill -9`. With `sync`, it survives a power cut too.
+    """
+
+    def __init__(self, path: Path, actor: str, now: Callable[[], float] = time.time, *, sync: bool = True) -> None:
+        self.actor = actor
+        self._now = now
+        self._sync = sync
+        self._numbers = itertools.count(1)
+        self._file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_APPEND, 0o600)
+
+    def invoke(self, name: str, **asked: Any) -> Pending:
+        """Record that an operation is about to begin."""
+        pending = Pending(self, next(self._numbers), name)
+        self.write(pending, INVOKE, asked)
+        return pending
+
+    def write(self, of: Pending, event: str, said: Mapping[str, Any]) -> None:
+        """Append one line."""
+        line = {"actor": self.actor, "id": of.number, "name": of.name, "event": event, "at": self._now(), "said": said}
+        data = json.dumps(line).encode() + b"\n"
+        while data:
+            data = data[os.write(self._file, data) :]
+        if self._sync:
+            os.fsync(self._file)
+
+    def close(self) -> None:
+        """Close the file. Operations that have not ended stay unknown."""
+        os.close(self._file)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+@dataclass(frozen=True, slots=True)
+class Pending:
+    """An operation that has begun. Call one of its methods, once."""
+
+    history: History
+    number: int
+    name: str
+
+    def ok(self, **answered: Any) -> None:
+        """It returned."""
+        self.history.write(self, OK, answered)
+
+    def fail(self, error: BaseException, **facts: Any) -> None:
+        """It was refused, and changed nothing. Only the class of the error is recorded."""
+        self.history.write(self, FAIL, {"error": type(error).__name__, **facts})
+
+    def unknown(self, error: BaseException) -> None:
+        """It may have been stored or not."""
+        self.history.write(self, UNKNOWN, {"error": type(error).__name__})
+
+
+def in_folder(folder: Path) -> list[Path]:
+    """Return the histories in a folder."""
+    return sorted(folder.glob("*.jsonl"))
+
+
+def read_histories(paths: Iterable[Path]) -> list[Operation]:
+    """Return the operations of these files in the order in which they began. Raises DamagedHistory."""
+    operations = (operation for path in paths for operation in _read(path))
+    return sorted(operations, key=lambda operation: (operation.begun, operation.actor, operation.number))
+
+
+def _read(path: Path) -> Iterable[Operation]:
+    operations: dict[int, Operation] = {}
+    # What follows the last line break was being written when the process was killed.
+    for number, text in enumerate(path.read_bytes().split(b"\n")[:-1], 1):
+        try:
+            line = json.loads(text)
+            operations[line["id"]] = _with_line(operations.get(line["id"]), line)
+        except (ValueError, KeyError, TypeError) as error:
+            raise DamagedHistory(f"line {number} of {path.name}: {type(error).__name__}") from error
+    return operations.values()
+
+
+def _with_line(operation: Operation | None, line: Mapping[str, Any]) -> Operation:
+    if operation is None and line["event"] == INVOKE:
+        return Operation(line["actor"], line["id"], line["name"], line["at"], line["said"])
+    if operation is None or operation.ended is not None or line["event"] not in ENDINGS:
+        raise ValueError(line["event"])
+    return replace(operation, event=line["event"], ended=line["at"], answered=line["said"])

@@ -1,0 +1,270 @@
+"""The rules of the checker. Each yields what broke it and what was seen. Numbers in brackets are clauses."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from typing import Final, TypeAlias
+
+from recovery.testing.evidence import (
+    CLAIMING,
+    ENDED,
+    FINISHING,
+    GIVING_UP,
+    NOT_REFUSED,
+    REPLY,
+    TASK,
+    ClaimKey,
+    Evidence,
+    canonical,
+    claim_key,
+    digest,
+    sha256,
+    subject_of,
+    task_of,
+)
+from recovery.testing.history import FAIL, UNKNOWN
+
+Findings: TypeAlias = Iterator[tuple[str, str]]
+Rule: TypeAlias = Callable[[Evidence], Findings]
+EXPECTED_ERRORS: Final = ("Busy", "CommitUnknown", "Fenced", "PayloadCollision", "Unavailable")
+CLOCK_SECONDS: Final = 0.001
+"""Times are doubles; two that should be equal may differ by less than this."""
+
+
+def acknowledged_is_stored(run: Evidence) -> Findings:
+    """An acknowledged message has a task, has the content that was sent, and was new once [2.7, 2.10]."""
+    new: Counter[str] = Counter()
+    for call in run.answered("receive"):
+        name = f"task {task_of(call)}"
+        if call.answered["task_id"] != task_of(call):
+            yield name, f"{call} returned another task id"
+        if not run.is_stored(call):
+            yield name, f"{call} was acknowledged, but the message is lost or changed"
+        new[name] += not call.answered["duplicate"]
+    yield from ((name, f"acknowledged as new {count} times") for name, count in new.items() if count > 1)
+
+
+def task_has_inbox(run: Evidence) -> Findings:
+    """Messages and tasks come in pairs, under the hash of sender and message id [2.9]."""
+    for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
+        yield f"task {task_id}", "only one of message and task is stored"
+    for task_id, message in run.message_by_id.items():
+        if task_id != digest([message["sender"], message["message_id"]]):
+            yield f"task {task_id}", "this is not the id of its message"
+
+
+def one_terminal_state(run: Evidence) -> Findings:
+    """An end that `fail`, `release` or `settle` has confirmed is never left [5.4, 7.9]."""
+    for call in run.answered(*GIVING_UP):
+        rows = run.task_by_id if subject_of(call) == TASK else run.reply_by_task
+        confirmed, stored = call.answered["state"], rows.get(task_of(call), {}).get("state")
+        if confirmed in (*ENDED, "sent") and stored != confirmed:
+            yield claim_key(call).name, f"it was {confirmed}; now it is {stored}"
+
+
+def terminal_has_one_reply(run: Evidence) -> Findings:
+    """A task has a reply if it has ended, and none before [7.1]."""
+    ended = {task_id for task_id, task in run.task_by_id.items() if task["state"] in ENDED}
+    for task_id in ended ^ run.reply_by_task.keys():
+        yield f"task {task_id}", "it has ended without a reply" if task_id in ended else "it has a reply and no end"
+
+
+def reply_says_the_state(run: Evidence) -> Findings:
+    """A receiver has the bytes of the contract: the task's id, state and result [7.1, 7.4]."""
+    for task_id, reply in run.reply_by_task.items():
+        receipt, task = run.receipt_by_id.get(f"reply:{task_id}"), run.task_by_id.get(task_id)
+        if receipt and task:
+            result = json.loads(reply["result"])
+            expected = {"kind": "result", "result": result, "status": task["state"], "task_id": task_id}
+            if run.message_by_id.get(task_id, {}).get("root") is not None:  # It also names its chain.
+                expected = json.loads(receipt["payload"]) | expected
+            if receipt["payload"] != canonical(expected):
+                yield f"reply {task_id}", "what was delivered differs from the end of the task"
+
+
+def reply_bytes_never_change(run: Evidence) -> Findings:
+    """Every dispatcher and the receiver got the same bytes [7.1]."""
+    hashes = defaultdict(set)
+    for call in run.answered("claim_reply"):
+        for delivery in call.answered["claims"]:
+            hashes[delivery["task_id"]].add(delivery["payload"])
+    for reply_id, receipt in run.receipt_by_id.items():
+        hashes[reply_id.removeprefix("reply:")].add(sha256(receipt["payload"]))
+    yield from ((f"reply {task_id}", f"{len(seen)} versions") for task_id, seen in hashes.items() if len(seen) > 1)
+
+
+def fence_handed_out_once(run: Evidence) -> Findings:
+    """No two claims have the same fence [3.4]."""
+    for key, count in Counter(grant.key for grant in run.grants).items():
+        if count > 1:
+            yield key.name, f"fence {key.fence} was given {count} times"
+
+
+def _successive_claims(run: Evidence) -> Iterator[tuple[ClaimKey, ClaimKey]]:
+    return ((before, after) for before, after in pairwise(run.stored_claims) if before.name == after.name)
+
+
+def fences_increase(run: Evidence) -> Findings:
+    """A later claim has a higher fence [3.4]."""
+    for before, after in _successive_claims(run):
+        if run.stored_claims[after]["claimed_at"] < run.stored_claims[before]["claimed_at"] - CLOCK_SECONDS:
+            yield after.name, f"fence {after.fence} is older than fence {before.fence}"
+
+
+def leases_never_overlap(run: Evidence) -> Findings:
+    """A claim begins after the lease before it, unless that was given up or resumed by its owner [3.2, 4.3]."""
+    given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
+    resuming = {(task_of(call), call.asked["owner"]) for call in run.named("resume", events=NOT_REFUSED)}
+    resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
+    for before, after in _successive_claims(run):
+        owner, claim = run.stored_claims[before]["owner"], run.stored_claims[after]
+        if claim["owner"] == owner and (after.task_id, owner) in resuming:
+            continue
+        early = run.lease_ends.get(before, 0) - claim["claimed_at"]
+        if after in resumed:
+            yield after.name, f"resumed by {claim['owner']} after {owner} had claimed it"
+        elif early > CLOCK_SECONDS and before not in given_up:
+            yield after.name, f"claimed by {claim['owner']} {early:.3f} s before the lease of {owner} expired"
+
+
+def nothing_after_the_lease(run: Evidence) -> Findings:
+    """A task is finished within its lease and before its deadline [4.1]."""
+    maybe_renewed = {claim_key(call) for call in run.named("renew", events=(UNKNOWN,))}
+    for task_id, task in run.task_by_id.items():
+        key, limit = ClaimKey(TASK, task_id, task["fence"]), task["deadline"]
+        if key not in maybe_renewed:
+            limit = min(limit, run.lease_ends.get(key, limit))
+        if task["state"] == "done" and task["ended_at"] > limit + CLOCK_SECONDS:
+            yield key.name, f"finished by {task['owner']} {task['ended_at'] - limit:.3f} s too late"
+
+
+def no_start_after_deadline(run: Evidence) -> Findings:
+    """No task is claimed after its deadline."""
+    for task_id, task in run.task_by_id.items():
+        if task["claimed_at"] is not None and task["claimed_at"] > task["deadline"] + CLOCK_SECONDS:
+            yield f"task {task_id}", f"claimed {task['claimed_at'] - task['deadline']:.3f} s after its deadline"
+
+
+def attempts_in_bounds(run: Evidence) -> Findings:
+    """No task gets more attempts than it may have."""
+    for grant in run.grants:
+        task = run.task_by_id.get(grant.key.task_id)
+        if task and grant.key.subject == TASK and not 1 <= grant.attempt <= task["max_attempts"]:
+            yield grant.key.name, f"attempt {grant.attempt} of {task['max_attempts']}"
+
+
+def hops_in_bounds(run: Evidence) -> Findings:
+    """A message with too many hops is never worked on."""
+    for task_id, message in run.message_by_id.items():
+        state = run.task_by_id.get(task_id, {}).get("state")
+        if message["hops"] >= run.max_hops and state not in ("hop_limit", "expired"):
+            yield f"task {task_id}", f"it is {state} after {message['hops']} hops"
+
+
+def one_effect(run: Evidence) -> Findings:
+    """A receipt belongs to a reply and has one effect, and nothing else has any [7.13]."""
+    for reply_id in run.receipt_by_id.keys() | run.effect_counts.keys():
+        replies = int(reply_id.removeprefix("reply:") in run.reply_by_task)
+        receipts, effects = int(reply_id in run.receipt_by_id), run.effect_counts[reply_id]
+        if (replies, receipts, effects) != (1, 1, 1):
+            yield reply_id, f"{replies} replies, {receipts} receipts and {effects} effects"
+
+
+def sent_has_one_effect(run: Evidence) -> Findings:
+    """A reply that counts as sent has taken effect [7.13]."""
+    for task_id, reply in run.reply_by_task.items():
+        if reply["state"] == "sent" and (effects := run.effect_counts[f"reply:{task_id}"]) != 1:
+            yield f"reply {task_id}", f"it is sent, and has {effects} effects"
+
+
+def answered_is_recorded(run: Evidence) -> Findings:
+    """A confirmed claim, `finish`, `cancel` or `accept` is stored [3.4, 5.1, 5.6]."""
+    for grant in run.grants:
+        if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner:
+            yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
+    for call in run.answered(*FINISHING, "cancel", "accept"):
+        if call.answered.get("cancelled", True) and not run.is_stored(call):
+            yield call.asked.get("reply_id") or f"task {task_of(call)}", f"{call} is not stored"
+
+
+def moves_are_asked_for(run: Evidence) -> Findings:
+    """An actor has sent each message, has cancelled what is cancelled, and gave each result under the stored claim."""
+    for task_id, task in run.task_by_id.items():
+        is_in_chain = run.message_by_id.get(task_id, {}).get("root") is not None
+        changes = {"done"} if is_in_chain else {"received", "done", "cancelled"}
+        for change in changes & {"received", task["state"]}:
+            if (task_id, change) not in run.requests:
+                yield f"task {task_id}", f"it is {change}, and no history asks for what is stored"
+
+
+def refused_changed_nothing(run: Evidence) -> Findings:
+    """What was refused is not stored, unless another operation asked for the same."""
+    for (task_id, change), calls in run.requests.items():
+        if all(call.event == FAIL for call in calls):
+            yield f"task {task_id}", f"it is {change}, although {calls[0]} was refused"
+
+
+def unknown_is_one_of_two(run: Evidence) -> Findings:
+    """A claim that a recorded owner never heard of comes from one of its calls with an unknown outcome."""
+    allowed = {call.asked["owner"]: 0 for call in run.named(*CLAIMING, "dispatch_once")}
+    for call in (*run.named(*CLAIMING, events=(UNKNOWN,)), *run.named("dispatch_once")):
+        allowed[call.asked["owner"]] += call.asked["limit"]
+    heard = {grant.key for grant in run.grants}
+    for owner, count in Counter(row["owner"] for key, row in run.stored_claims.items() if key not in heard).items():
+        if count > allowed.get(owner, count):
+            yield f"owner {owner}", f"{count} claims that it never heard of; its calls explain {allowed[owner]}"
+
+
+def no_other_error(run: Evidence) -> Findings:
+    """Faults and competitors cause only the errors that the contract names for them [10.1]."""
+    for call in run.operations:
+        if call.answered.get("error") not in (None, *EXPECTED_ERRORS) and not call.answered.get("closed"):
+            yield call.actor, f"{call} raised {call.answered['error']}"
+
+
+def journal_replays(run: Evidence) -> Findings:
+    """The stored claims of a task have no gap [3.4, 8.3]. Those of a reply may [7.14]."""
+    # After a purge or a restore, the fences of new tasks begin higher.
+    first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
+    for key in run.stored_claims:
+        before = key._replace(fence=key.fence - 1)
+        if key.subject == TASK and key.fence > first_fence and before not in run.stored_claims:
+            yield key.name, f"the claim with fence {before.fence} is missing"
+
+
+def nothing_left(run: Evidence) -> Findings:
+    """After a drain, nothing is claimable and no lease has expired."""
+    for subject, rows in ((TASK, run.queue.tasks), (REPLY, run.queue.outbox)) if run.drained else ():
+        for row in rows:
+            is_open = row["state"] in ("pending", "running", "sending")
+            if is_open and (row["lease_until"] or row["available_at"]) <= run.queue.now:
+                yield f"{subject} {row['task_id']}", f"it is still {row['state']}"
+
+
+ALL: Final[tuple[Rule, ...]] = (
+    acknowledged_is_stored,
+    task_has_inbox,
+    one_terminal_state,
+    terminal_has_one_reply,
+    reply_says_the_state,
+    reply_bytes_never_change,
+    fence_handed_out_once,
+    fences_increase,
+    leases_never_overlap,
+    nothing_after_the_lease,
+    no_start_after_deadline,
+    attempts_in_bounds,
+    hops_in_bounds,
+    one_effect,
+    sent_has_one_effect,
+    answered_is_recorded,
+    moves_are_asked_for,
+    refused_changed_nothing,
+    unknown_is_one_of_two,
+    no_other_error,
+    journal_replays,
+    nothing_left,
+)

@@ -1,0 +1,89 @@
+"""The rows that the checker looks at, read with plain SQL from one snapshot of each database."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+import sqlalchemy as sa
+
+from recovery.storage.backends import open_engine
+
+Row: TypeAlias = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A database by its URL, and the prefix of its tables."""
+
+    url: str
+    prefix: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class QueueRows:
+    """All rows of a queue, each with its `task_id`, and the database's time when they were read."""
+
+    inbox: list[Row]
+    tasks: list[Row]
+    outbox: list[Row]
+    journal: list[Row]
+    now: float
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiverRows:
+    """All receipts, and the reply id of each effect in the receiver's own table, if it has one."""
+
+    receipts: list[Row]
+    own_effects: list[str] | None = None
+
+
+def read_queue(place: Place) -> QueueRows:
+    """Read the tables of a queue."""
+    with _snapshot(place.url) as connection:
+        inbox, tasks, outbox, journal = (
+            _rows(connection, place.prefix + name) for name in ("inbox", "tasks", "outbox", "journal")
+        )
+        clock = sa.text("SELECT extract(epoch FROM clock_timestamp())")
+        now = time.time() if connection.dialect.name == "sqlite" else float(connection.scalar(clock))
+    task_ids = {row["number"]: row["task_id"] for row in inbox}
+    for row in (*tasks, *outbox, *journal):
+        row["task_id"] = task_ids.get(row["number"], f"number {row['number']}")
+    return QueueRows(inbox, tasks, outbox, journal, now)
+
+
+def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:
+    """Read the receipts, and the column `reply_id` of the table `own_effects`."""
+    with _snapshot(place.url) as connection:
+        effects = None if own_effects is None else [row["reply_id"] for row in _rows(connection, own_effects)]
+        return ReceiverRows(_rows(connection, f"{place.prefix}receipts"), effects)
+
+
+def find_damage(url: str) -> list[str] | None:
+    """Return what SQLite's integrity check reports, or None on PostgreSQL."""
+    with _snapshot(url) as connection:
+        if connection.dialect.name != "sqlite":
+            return None
+        return [line for line in connection.scalars(sa.text("PRAGMA integrity_check")) if line != "ok"]
+
+
+@contextmanager
+def _snapshot(url: str) -> Iterator[sa.Connection]:
+    engine = open_engine(url)
+    try:
+        with engine.connect() as connection:
+            if engine.dialect.name != "sqlite":
+                connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            yield connection
+    finally:
+        engine.dispose()
+
+
+def _rows(connection: sa.Connection, table: str) -> list[Row]:
+    schema, _, name = table.rpartition(".")
+    query = sa.select(sa.text("*")).select_from(sa.table(name, schema=schema or None))
+    return [dict(row) for row in connection.execute(query).mappings()]

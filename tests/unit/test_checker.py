@@ -1,0 +1,134 @@
+"""The checker finds what is planted: each test changes one thing in the record of a run in which all was well."""
+
+import copy
+from dataclasses import replace
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import AuthContext, Envelope, Fenced, ManualClock, PayloadCollision, Queue, Receiver, migrate, open_engine
+from recovery.testing import RULES, DamagedHistory, History, Place, check, in_folder, read_histories
+from recovery.testing.recording import RecordedQueue, RecordedReceiver, record_result
+
+AUTH = AuthContext("shop")
+DONE, CANCELLED, LATE, FAILED, HANDLED = range(5)
+
+
+def apply(connection, reply_id, _payload):
+    connection.execute(sa.text("INSERT INTO applied VALUES (:reply_id)"), {"reply_id": reply_id})
+
+
+def work(queue, clock):
+    """End five tasks, each in its own way."""
+    acks = queue.receive_all([Envelope(f"m-{number}", "shop", {"text": "secret"}) for number in range(5)], AUTH)
+    with pytest.raises(PayloadCollision):
+        queue.receive(Envelope("m-0", "shop", {}), AUTH)
+    queue.cancel(acks[CANCELLED].task_id)
+    stale = queue.finish_and_claim(queue.renew(queue.claim("slow")[0]), "secret")
+    queue.fail(queue.resume(queue.claim("unlucky")[0]), "never", retryable=False)
+    claim = queue.queue.claim("worker")
+    record_result(queue.history, claim, "handled")
+    queue.queue.finish(queue.queue.resume(claim), "handled")
+    clock.advance(61)
+    queue.reconcile()
+    (claim,) = queue.claim("quick", 5)
+    with pytest.raises(Fenced):
+        queue.finish(stale, "stale")
+    queue.finish_batch([(claim, "fresh")])
+
+
+def checked_run(url, folder):
+    engine, clock = open_engine(url), ManualClock()
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE applied (reply_id TEXT)")
+    engine.dispose()
+    with (
+        Queue.open(url, allowed_sources={"shop"}, clock=clock, backoff=0) as queue,
+        Receiver.open(url) as receiver,
+        History(folder / "actor.jsonl", "actor") as history,
+    ):
+        queue, receiver = RecordedQueue(queue, history), RecordedReceiver(receiver, history)
+        work(queue, clock)
+        for delivery in queue.claim_reply("dispatcher", 9):
+            receiver.accept(delivery.reply_id, delivery.payload, apply)
+            queue.settle(queue.renew_reply(delivery), delivered=True)
+    return check(read_histories(in_folder(folder)), Place(url), Place(url), own_effects="applied", drained=True)
+
+
+@pytest.fixture(scope="module")
+def evidence(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("histories")
+    migrate(f"sqlite:///{folder}/recovery.db")
+    return checked_run(f"sqlite:///{folder}/recovery.db", folder).evidence
+
+
+def test_nothing_is_wrong_with_a_good_run(database_url, tmp_path):
+    """It breaks no rule, and its history has neither payloads nor results."""
+    verdict = checked_run(database_url, tmp_path)
+    assert (verdict.violations, len(verdict.evidence.receiver.own_effects)) == ((), 5)
+    assert "secret" not in (tmp_path / "actor.jsonl").read_text()
+
+
+def last_claim(run):
+    return list(run.named("claim"))[-1].answered["claims"]
+
+
+def store_stale_result(run):
+    run.queue.tasks[LATE].update(owner="slow", fence=1)
+    run.queue.outbox[LATE].update(result='"stale"')
+
+
+PLANTS = [
+    ("acknowledged is stored", lambda run: run.queue.tasks.pop()),
+    ("acknowledged is stored", lambda run: run.queue.inbox[DONE].update(payload="{}")),
+    ("acknowledged is stored", lambda run: run.operations.append(run.operations[0])),
+    ("task has inbox", lambda run: run.queue.inbox.pop()),
+    ("task has inbox", lambda run: run.queue.inbox[DONE].update(message_id="invented")),
+    ("one terminal state", lambda run: run.queue.tasks[FAILED].update(state="expired")),
+    ("terminal has one reply", lambda run: run.queue.outbox.pop()),
+    ("reply says the state", lambda run: run.queue.outbox[DONE].update(result="0")),
+    ("reply bytes never change", lambda run: run.receiver.receipts[0].update(payload="{}")),
+    ("fence handed out once", lambda run: last_claim(run)[0].update(fence=1)),
+    ("fences increase", lambda run: run.queue.tasks[LATE].update(claimed_at=999)),
+    ("leases never overlap", lambda run: run.queue.tasks[LATE].update(claimed_at=1059)),
+    ("nothing after the lease", lambda run: run.queue.tasks[DONE].update(ended_at=1061)),
+    ("no start after deadline", lambda run: run.queue.tasks[LATE].update(deadline=1001)),
+    ("attempts in bounds", lambda run: last_claim(run)[0].update(attempt=4)),
+    ("hops in bounds", lambda run: run.queue.inbox[DONE].update(hops=16)),
+    ("one effect", lambda run: run.receiver.own_effects.append(run.receiver.own_effects[0])),
+    ("sent has one effect", lambda run: run.receiver.own_effects.pop()),
+    ("answered is recorded", lambda run: run.queue.journal.clear()),
+    ("answered is recorded", lambda run: run.queue.tasks[DONE].update(state="failed")),
+    ("answered is recorded", lambda run: run.queue.tasks[CANCELLED].update(state="failed")),
+    ("moves are asked for", lambda run: run.operations.pop(0)),
+    ("moves are asked for", lambda run: run.queue.outbox[LATE].update(result='"stale"')),
+    ("moves are asked for", lambda run: run.queue.tasks[HANDLED].update(resumes=0)),
+    ("refused changed nothing", store_stale_result),
+    ("unknown is one of two", lambda run: last_claim(run).clear()),
+    ("no other error", lambda run: run.operations[0].answered.update(error="KeyError")),
+    ("journal replays", lambda run: run.queue.journal.clear()),
+    ("nothing left", lambda run: run.queue.tasks[DONE].update(state="running")),
+]
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_a_planted_violation_is_found(evidence, rule):
+    """Every rule has something planted for it, and notices."""
+    plants = [plant for name, plant in PLANTS if name == rule]
+    assert plants
+    for plant in plants:
+        run = copy.deepcopy(replace(evidence))
+        plant(run)
+        assert list(RULES[rule](run))
+
+
+def test_a_history_may_end_in_the_middle_of_a_line(tmp_path):
+    """The operation of a killed process is unknown. A broken line elsewhere is an error."""
+    file = tmp_path / "actor.jsonl"
+    with History(file, "actor") as history:
+        history.invoke("claim").ok(claims=[])
+    file.write_bytes(file.read_bytes()[:-5])
+    assert [operation.event for operation in read_histories([file])] == ["unknown"]
+    file.write_bytes(file.read_bytes() + b"\n")
+    with pytest.raises(DamagedHistory, match=r"line 2 of actor\.jsonl"):
+        read_histories([file])
