@@ -50,6 +50,7 @@ class AsyncMethods(Awaiting):
     release = awaited(Methods.release)
     cancel = awaited(Methods.cancel)
     retry = awaited(Methods.retry)
+    retry_batch = awaited(Methods.retry_batch)
     pause = awaited(Methods.pause)
     unpause = awaited(Methods.unpause)
     claim_reply = awaited(Methods.claim_reply)

@@ -6,7 +6,7 @@ import json
 import re
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import fields, replace
 from typing import Any, Final
@@ -14,7 +14,7 @@ from urllib.parse import parse_qs, urlencode
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, Unauthorized
+from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized, WrongState
 from recovery.model.messages import (
     DEFAULT_QUEUES,
     Ack,
@@ -38,6 +38,7 @@ from recovery.model.validation import (
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
+from recovery.queue.methods.base import limited
 from recovery.queue.waking import Wake, Watches, Watching
 from recovery.remote.client import Client, in_path
 from recovery.remote.protocol import from_json, missing_in_first_service
@@ -162,6 +163,17 @@ class RemoteQueue(Queue):
         options = {"expires_in": checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)}
         answer = self._act("retry", task_id, by, options | ({} if why is None else {"why": safe_text(why)}))
         return Ack(STORED, answer["task"], answer["duplicate"])
+
+    def retry_batch(
+        self, task_ids: Iterable[str], by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN
+    ) -> list[Ack | RecoveryError]:
+        outcomes: list[Ack | RecoveryError] = []
+        for task_id in list(limited(task_ids, "task_ids")):
+            try:
+                outcomes.append(self.retry(task_id, by, why, expires_in=expires_in))
+            except (NotFound, WrongState) as error:
+                outcomes.append(error)
+        return outcomes
 
     def _act(self, verb: str, task_id: str, by: Actor, options: dict[str, Any]) -> Any:
         self._check_actor(by)

@@ -136,7 +136,8 @@ class InboxRepository(Repository):
         """Return the numbers of new messages for which their chain has no room (clause 6.2)."""
         inbox, most = self.tables.inbox, self.settings.chain_tasks_max
         beyond: set[int] = set()
-        for root in {message.place()["root"] for _, message in messages if message.parent is not None}:
+        children = [message for _, message in messages if message.parent is not None and not message.is_retry]
+        for root in {message.place()["root"] for message in children}:
             later = sa.select(inbox.c.number).where(inbox.c.root == root).order_by(inbox.c.number).offset(most - 1)
             beyond.update(self.connection.execute(later).scalars())  # The root itself is the first one.
         return beyond

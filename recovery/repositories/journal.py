@@ -77,10 +77,16 @@ class JournalRepository(Repository):
 
     def add_action(self, subject: str, row: Any, by: str | None, why: str | None) -> None:
         """Note who has done this with a locked row. `owner` is empty if nobody is named."""
+        self.add_actions(subject, [row], by, why)
+
+    def add_actions(self, subject: str, rows: Sequence[Any], by: str | None, why: str | None) -> None:
+        """The same for many rows."""
         action = {"subject": subject, "owner": by or "", "reason": why or ""}
-        times = {"claimed_at": row.now, "ended_at": row.now}
-        entry = {"number": row.number, "fence": row.fence, "attempt": row.attempts, **action, **times}
-        self.insert(self.tables.journal, [entry])
+        entries = [
+            dict(action, number=row.number, fence=row.fence, attempt=row.attempts, claimed_at=row.now, ended_at=row.now)
+            for row in rows
+        ]
+        self.insert(self.tables.journal, entries)
 
     def is_retained(self, seconds: float) -> bool:
         """Whether all rows count as younger than this. The age of those of release 905cba8 begins at the upgrade."""

@@ -139,11 +139,12 @@ class LeaseRepository(Repository):
 
     def update_if_overdue(self, task_id: str) -> bool:
         """Update one row, and say whether it was overdue."""
-        rows = [row for row in self.lock([task_id]).values() if self._is_overdue(row)]
+        rows = [row for row in self.lock([task_id]).values() if self.is_overdue(row)]
         self.update_overdue(rows)
         return bool(rows)
 
-    def _is_overdue(self, row: Any) -> bool:
+    def is_overdue(self, row: Any) -> bool:
+        """Whether the lease or the deadline of a locked row has passed."""
         return self.is_late(row) or (row.state == self.claimed_state and row.lease_until <= row.now)
 
 
@@ -159,7 +160,7 @@ def fenced(claim: Claim | Delivery, reason: str, row: Any) -> Fenced:
 @cache
 def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool) -> sa.Select[Any]:
     inbox = tables.inbox
-    rows = sa.select(inbox.c.task_id, inbox.c.message_id, *_decisive(table)).join(
+    rows = sa.select(inbox.c.task_id, inbox.c.sender, inbox.c.message_id, *_decisive(table)).join(
         table, table.c.number == inbox.c.number
     )
     rows = rows.where(is_among(inbox.c.task_id, "task_ids", is_one=is_one))

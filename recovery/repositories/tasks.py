@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, NotFound, Unauthorized, WrongState
+from recovery.errors import InvalidEnvelope, NotFound, RecoveryError, Unauthorized
 from recovery.model import states
 from recovery.model.canonical import canonical_json, own_message_id, retried_task_id, retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Ack, Actor, AuthContext, Claim, Task, Verdict
@@ -18,7 +18,6 @@ from recovery.model.validation import (
     BATCH_MAX,
     checked_int,
     checked_names,
-    checked_seconds,
     checked_text,
     encoded_json,
     is_text_key,
@@ -26,17 +25,15 @@ from recovery.model.validation import (
 )
 from recovery.repositories.base import among_parameter, is_among
 from recovery.repositories.inbox import (
-    EXPIRES_IN_MAX,
-    STORED,
     THEN_PREFIX,
     InboxRepository,
     NewMessage,
     make_child,
-    retried,
 )
-from recovery.repositories.journal import CANCEL, RETRY, TASK, JournalRepository, Kind
+from recovery.repositories.journal import CANCEL, TASK, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows, fenced
 from recovery.repositories.outbox import OutboxRepository
+from recovery.repositories.retries import lock_latest, retry_tasks
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state
 from recovery.storage.settings import Settings
@@ -218,7 +215,7 @@ class TaskRepository(LeaseRepository):
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
         """End an open task. Return False if it is unknown, has ended, or has passed its deadline."""
         by = self.actor(task_id, by)
-        row = self._lock_latest(task_id)
+        row = next(iter(lock_latest(self, [task_id]).values()), None)
         if row is None or row.state in states.TASK_ENDED:
             return False
         if self.is_late(row):
@@ -231,39 +228,10 @@ class TaskRepository(LeaseRepository):
 
     def retry(self, task_id: str, by: Actor, why: str | None, expires_in: float) -> Ack:
         """Create a new task from one that ended, but was not done."""
-        by = self.actor(task_id, by)
-        checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
-        row = self._lock_latest(task_id)
-        if row is None:
-            raise NotFound(task_id)
-        if row.state in states.TASK_OPEN and not self._is_overdue(row):
-            return Ack(STORED, row.task_id, duplicate=True)
-        if row.state in states.TASK_OPEN:
-            self.update_overdue([row])
-            return self.retry(row.task_id, by, why, expires_in)
-        if row.state in (states.DONE, states.HOP_LIMIT):
-            raise WrongState(f"Message {own_message_id(row.message_id)!r} cannot be retried: its task is {row.state}.")
-        stored = self.stored(row.task_id)
-        reason = None if why is None else safe_text(why)
-        JournalRepository(self.connection, self.settings).add_action(RETRY, row, by, reason)
-        ack = InboxRepository(self.connection, self.settings).receive([retried(stored, expires_in)])[0]
-        self._copy_checkpoint(row.number, ack.task_id)
-        return ack
-
-    def _copy_checkpoint(self, number: int, task_id: str) -> None:
-        inbox, checkpoints = self.tables.inbox, self.tables.checkpoints
-        new = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).scalar_subquery()
-        old = sa.select(new, checkpoints.c.data).where(checkpoints.c.number == number)
-        self.execute(sa.insert(checkpoints).from_select(["number", "data"], old))
-
-    def _lock_latest(self, task_id: str) -> Any:
-        """Lock a task or, if it was retried, its latest retry. Return None for an unknown id."""
-        while (row := self.lock([task_id]).get(task_id)) is not None:
-            next_id = retry_id(self.stored(task_id).sender, task_id)
-            if self.stored(next_id) is None:
-                break
-            task_id = next_id
-        return row
+        (outcome,) = retry_tasks(self, [task_id], by, why, expires_in)
+        if isinstance(outcome, RecoveryError):
+            raise outcome
+        return outcome
 
     def update_overdue(self, rows: Sequence[Any]) -> None:
         late = [row for row in rows if self.is_late(row)]
@@ -323,10 +291,13 @@ class TaskRepository(LeaseRepository):
 
     def stored(self, task_id: str) -> Any:
         """Return the row of a task, with its message and its result, or None."""
-        if not is_text_key(task_id):
-            return None
-        wanted = self.tables.inbox.c.task_id == sa.bindparam("task_id", type_=sa.Text)
-        return self.execute(stored_tasks(self.tables).where(wanted), task_id=task_id).one_or_none()
+        return self.stored_batch([task_id]).get(task_id) if is_text_key(task_id) else None
+
+    def stored_batch(self, task_ids: Sequence[str]) -> dict[str, Any]:
+        """Return such rows by task id."""
+        wanted = is_among(self.tables.inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
+        rows = self.execute(stored_tasks(self.tables).where(wanted), **among_parameter("task_ids", task_ids))
+        return {row.task_id: row for row in rows}
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is pending or running."""

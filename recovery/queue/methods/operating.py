@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
+from recovery.errors import RecoveryError
 from recovery.model.messages import Access, Ack, Actor
-from recovery.queue.methods.base import MethodsBase
+from recovery.queue.methods.base import MethodsBase, limited
 from recovery.repositories.inbox import EXPIRES_IN
+from recovery.repositories.retries import retry_tasks
 
 
 class Operating(MethodsBase):
@@ -27,6 +29,13 @@ class Operating(MethodsBase):
         NotFound for an unknown id, and WrongState if the task is done or came through too many agents.
         """
         return self._runner.write(lambda connection: self._tasks(connection).retry(task_id, by, why, expires_in))
+
+    def retry_batch(
+        self, task_ids: Iterable[str], by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN
+    ) -> list[Ack | RecoveryError]:
+        """Retry up to 10,000 tasks in one transaction. Return the ack of each, or its NotFound or WrongState."""
+        batch = list(limited(task_ids, "task_ids"))
+        return self._runner.write(lambda connection: retry_tasks(self._tasks(connection), batch, by, why, expires_in))
 
     def pause(self, queue: str, by: str | None = None, why: str | None = None) -> None:
         """Let no task of a queue be claimed until `unpause`. Running tasks go on. `by` and `why` are recorded."""
