@@ -31,6 +31,7 @@ GROUPS: Final = {
         "watch": ("status:watch", "Show the status, and keep it up to date."),
         "list": ("tasks:list_tasks", "List tasks, the newest first."),
         "show": ("tasks:show", "Show what happened to a task, and what happens next."),
+        "explain": ("explain:explain", ""),
     },
     "Intervene": {
         "retry": ("tasks:retry", "Run tasks again that did not succeed."),

@@ -9,15 +9,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from typing import Annotated, Any, Final
 
 import typer
 
 from recovery import AuthContext, Claim, Envelope, Fenced, Queue, Receipt, Receiver, Unavailable, migrate, open_engine
 from recovery.cli.options import wrapped
+from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.schema import tables
 
 AGENT: Final = AuthContext("agent-a")
+PREPARED: Final = "demo_"
 
 
 def demo(
@@ -28,28 +31,60 @@ def demo(
             metavar="URL", help="Use this database instead of a temporary file. The tables are dropped at the end."
         ),
     ] = None,
+    receiver_url: Annotated[
+        str | None, typer.Option(metavar="URL", help="Store the receipt in another database.")
+    ] = None,
+    prepare: Annotated[
+        bool, typer.Option("--prepare", help="Only create tables (demo_...) for a role that may not create its own.")
+    ] = False,
 ) -> None:
     """Watch a message survive everything that can go wrong."""
+    if prepare:
+        prepare_tables([given for given in (url, receiver_url) if given])
+        return
+    with ExitStack() as stack:
+        url = url or f"sqlite:///{stack.enter_context(tempfile.TemporaryDirectory())}/demo.db"
+        prefix = demo_tables(url, stack)
+        receiver_prefix = demo_tables(receiver_url, stack) if receiver_url else prefix
+        # Prepared tables keep the rows of earlier runs, so each run has its own message, queue and recipient.
+        name = f"demo-{secrets.token_hex(3)}" if PREPARED in (prefix, receiver_prefix) else "demo-1"
+        settings: dict[str, Any] = {"principal": name, "allowed_sources": {"agent-a", name}, "delivery_backoff": 0.0}
+        queue = stack.enter_context(Queue.open(url, table_prefix=prefix, **settings))
+        run(queue, stack.enter_context(Receiver.open(receiver_url or url, table_prefix=receiver_prefix)), url)
+
+
+def prepare_tables(urls: list[str]) -> None:
+    """Create tables that stay."""
+    if not urls:
+        raise Misconfigured("--prepare needs --url or --receiver-url.")
+    for url in urls:
+        migrate(url, table_prefix=PREPARED)
+    print(f"The tables {PREPARED}... are ready. The role that runs the demo needs SELECT,")
+    print("INSERT, UPDATE and DELETE on them, and USAGE on their sequences.")
+
+
+def demo_tables(url: str, stack: ExitStack) -> str:
+    """Return the prefix of new tables, which the stack drops. A role that may create none gets the prepared ones."""
     prefix = f"demo_{secrets.token_hex(4)}_"
-    with tempfile.TemporaryDirectory() as folder:
-        url = url or f"sqlite:///{folder}/demo.db"
+    try:
         migrate(url, table_prefix=prefix)
+    except Misconfigured as refusal:
         try:
-            with (
-                Queue.open(url, table_prefix=prefix, allowed_sources={"agent-a"}, delivery_backoff=0.0) as queue,
-                Receiver.open(url, table_prefix=prefix) as receiver,
-            ):
-                run(queue, receiver, url)
-        finally:
-            drop_tables(url, prefix)
+            Receiver.open(url, table_prefix=PREPARED).close()
+        except SchemaMismatch as error:
+            raise Misconfigured(f"{refusal} Another role can create the tables with --prepare.") from error
+        return PREPARED
+    stack.callback(drop_tables, url, prefix)
+    return prefix
 
 
 def run(queue: Queue, receiver: Receiver, url: str) -> None:
     """Make everything go wrong, and check each step."""
     print("agent-a wants to know what 2 + 3 is. Then everything goes wrong.\n")
-    message = Envelope("demo-1", "agent-a", {"numbers": [2, 3]}, deadline=time.time() + 3600)
+    name, effects_before = str(queue.settings.principal), receiver.effect_count()
+    message = Envelope(name, "agent-a", {"numbers": [2, 3]}, deadline=time.time() + 3600, queue=name, reply_to=name)
     ack = queue.receive(message, AGENT)
-    step(1, "agent-a sends the message 'demo-1'. It is stored.", not ack.duplicate)
+    step(1, f"agent-a sends the message {name!r}. It is stored.", not ack.duplicate)
 
     with start_worker("worker-1", queue, url) as worker:
         claim = claim_of(worker, queue, ack.task_id)
@@ -69,8 +104,9 @@ def run(queue: Queue, receiver: Receiver, url: str) -> None:
     step(6, "The reply is delivered again. The receiver already has it.", delivery and delivery.duplicate)
 
     ack = queue.receive(message, AGENT)
-    step(7, "agent-a sends 'demo-1' again, to be sure. It is already stored.", ack.duplicate)
-    step(8, f"In the end there is one result, {result}, and the receiver has it once.", receiver.effect_count() == 1)
+    step(7, f"agent-a sends {name!r} again, to be sure. It is already stored.", ack.duplicate)
+    effects = receiver.effect_count() - effects_before
+    step(8, f"In the end there is one result, {result}, and the receiver has it once.", effects == 1)
     print("\n`recovery show` tells the whole story:\n")
     print(wrapped(str(queue.explain(ack.task_id))))
 
@@ -87,6 +123,7 @@ def start_worker(owner: str, queue: Queue, url: str) -> subprocess.Popen[bytes]:
     """Start `recovery work` with the handler below."""
     command = [sys.executable, "-m", "recovery", "work", "--handler", "recovery.cli.demo:add", "--drain"]
     command += ["--owner", owner, "--lease-seconds", "1", "--table-prefix", queue.settings.table_prefix]
+    command += ["--queue", str(queue.settings.principal)]
     # The URL may have a password, and every user of the machine can see the arguments of a process.
     return subprocess.Popen(command, env={**os.environ, "RECOVERY_URL": url}, stdout=subprocess.DEVNULL)
 
