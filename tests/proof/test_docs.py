@@ -23,7 +23,7 @@ import pytest
 pytestmark = pytest.mark.proof
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_SECONDS = 120.0
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 BLOCK = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 INSTEAD = {
     "make": 'exec {make} --dry-run --directory="$ROOT" "$@" > /dev/null',
@@ -86,3 +86,25 @@ def test_a_page(tmp_path, found):
         pattern = ".*".join(map(re.escape, expected.strip().split("…")))
         printed = run(language, "\n".join(commands), tmp_path).strip()
         assert re.fullmatch(pattern, printed, re.DOTALL), f"{text}\nprinted:\n{printed}"
+
+
+def test_the_readme_lists_every_page():
+    readme = (ROOT / "README.md").read_text()
+    assert [
+        page.name for page in PAGES if page.name != "README.md" and f"]({page.relative_to(ROOT)})" not in readme
+    ] == []
+
+
+def test_every_link_leads_to_a_file_and_a_heading():
+    broken = []
+    for page in PAGES:
+        for path, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", page.read_text()):
+            target = page.parent / path if path else page
+            if not target.exists() or (anchor and anchor not in anchors(target)):
+                broken.append(f"{page.name}: {path}#{anchor}")
+    assert broken == []
+
+
+def anchors(page):
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}

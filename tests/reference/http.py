@@ -1,4 +1,4 @@
-"""`make reference`: docs/http.md, made from the description of the service."""
+"""docs/http.md, made from the description of the service."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -6,7 +6,7 @@ from typing import Any
 
 from recovery.http.openapi import document
 
-PAGE = Path(__file__).resolve().parents[1] / "docs" / "http.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "http.md"
 INTRODUCTION = """# HTTP reference
 
 This is what `recovery serve` offers. [Programs on other machines](service.md) says how to begin. For programs,
@@ -80,7 +80,3 @@ def kind(schema: dict[str, Any]) -> str:
     name = " or ".join(name) if isinstance(name, list) else name
     low, high = schema.get("minimum"), schema.get("maximum")
     return f"{name} from {low:,.0f} to {high:,.0f}" if high is not None else name
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page())

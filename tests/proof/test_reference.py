@@ -1,0 +1,17 @@
+"""The generated pages say what the code says."""
+
+import pytest
+
+from tests.reference import architecture, python
+
+pytestmark = pytest.mark.proof
+
+
+@pytest.mark.parametrize("module", [python, architecture], ids=["python", "architecture"])
+def test_the_page_is_up_to_date(module):
+    assert module.PAGE.read_text() == module.page(), "Run: make reference"
+
+
+def test_each_database_runs_the_sql_on_the_page(backend, database_url):
+    """The page is made without a server, from a claim on SQLite."""
+    assert architecture.sql(architecture.claim_statements(database_url), backend) in architecture.page()
