@@ -27,6 +27,7 @@ from recovery.cli.options import (
 from recovery.model.states import DONE
 from recovery.model.suggestions import suggested
 from recovery.queue import pauses
+from recovery.queue.waking import Alarm
 from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
@@ -103,11 +104,13 @@ def wait_for_work(queue: Queue, name: str, timeout: float) -> None:
     """Return when a queue has a task that can be claimed. Raises TimeoutError."""
     until = time.monotonic() + timeout
     queue.has_open([name])  # Raises Unauthorized if nobody could see here that a task has come.
-    for pause_seconds in pauses(timeout):
-        queues = when_there(lambda: queue.queues(with_ended=False), until)
-        waiting = [one.waiting for one in queues if one.queue == name]
-        if any(waiting):
-            print(f"{waiting[0]} waiting in {name!r}", flush=True)
-            return
-        time.sleep(pause_seconds)
+    alarm = Alarm()
+    with queue._watch_tasks([name], alarm.wake):
+        for pause_seconds in pauses(timeout):
+            queues = when_there(lambda: queue.queues(with_ended=False), until)
+            waiting = [one.waiting for one in queues if one.queue == name]
+            if any(waiting):
+                print(f"{waiting[0]} waiting in {name!r}", flush=True)
+                return
+            alarm.sleep(pause_seconds)
     raise TimeoutError(f"No task has come to {name!r}.")

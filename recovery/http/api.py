@@ -34,9 +34,10 @@ from recovery.http.requests import (
 from recovery.http.service import Service, actor, check_may_send, checked_visible, remember, visible_part
 from recovery.model.messages import Access, AuthContext, Claim, Task
 from recovery.model.states import TASK_ENDED
-from recovery.model.validation import BATCH_MAX, checked_int, checked_text
+from recovery.model.validation import BATCH_MAX, checked_int, checked_names, checked_text
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
+from recovery.queue.waking import AsyncAlarm, Wake, Watching
 from recovery.remote.protocol import FIRST_ROUTES, PROTOCOL, PROTOCOL_HEADER, Shape, is_first_client, trim_to_shape
 from recovery.repositories.inbox import EXPIRES_IN
 from recovery.worker import NOTE_SECONDS
@@ -73,6 +74,7 @@ class Api:
             "/explanations/{task}": {"GET": self.explain},
             "/queues": {"GET": self.list_queues},
             "/queues/{queue}/claim": {"POST": self.claim},
+            "/queues/{queue}/claimable": {"GET": self.list_claimable},
             "/workers/{worker}": {"PUT": self.note_worker, "DELETE": self.forget_worker},
             **{f"/claims/{verb}": {"POST": partial(self.use_claim, verb)} for verb in VERBS},
         }
@@ -174,7 +176,8 @@ class Api:
         if "wait" not in request.query_params:
             return Answer(shown(task))
         queue = self._service.queue
-        latest = await self._look(request, self._reads, lambda: self._call(queue._ended, task.task_id, None))
+        watch = partial(queue._watch_end, task.task_id)
+        latest = await self._look(request, self._reads, lambda: self._call(queue._ended, task.task_id, None), watch)
         if latest is None:  # It is open, or its retry is.
             latest = await self._call(queue.task, task.task_id)
             while latest is not None and latest.retried_as is not None:
@@ -182,15 +185,22 @@ class Api:
         return Answer(shown(checked_visible(latest, access)))
 
     async def _look(
-        self, request: Request, looking: asyncio.Semaphore, look: Callable[[], Awaitable[R | None]]
+        self,
+        request: Request,
+        looking: asyncio.Semaphore,
+        look: Callable[[], Awaitable[R | None]],
+        watch: Callable[[Wake], Watching],
     ) -> R | None:
         """Call `look` until it returns something, or return None when the client has waited long enough."""
         until = time.monotonic() + wait_seconds(request)
         answer = await look()
-        while answer is None and await self._service.pause(until):
-            async with looking:
-                await self._access(request)
-                answer = await look()
+        if answer is None and time.monotonic() < until:
+            alarm = AsyncAlarm()
+            with watch(alarm.wake):
+                while answer is None and await self._service.pause(until, alarm):
+                    async with looking:
+                        await self._access(request)
+                        answer = await look()
         return answer
 
     async def explain(self, request: Request, access: Access) -> Response:
@@ -234,8 +244,22 @@ class Api:
                 raise ClientDisconnect
             return await self._call(self._service.queue.claim, owner, names)
 
-        claim = await self._look(request, self._claims, look)
+        claim = await self._look(
+            request, self._claims, look, partial(self._service.queue._watches.tasks, names, competes=True)
+        )
         return Response(status_code=204) if claim is None else Answer(asdict(claim))
+
+    async def list_claimable(self, request: Request, access: Access) -> Response:
+        """Name those of some queues that have a claimable task. Nothing is claimed."""
+        names = [request.path_params["queue"], *request.query_params.getlist("also")]
+        if not access.operates:
+            check_may_work(names, access)
+        queue = self._service.queue
+
+        async def look() -> list[str] | None:
+            return await self._call(queue._watches.claimable, checked_names(names, "queues")) or None
+
+        return Answer(await self._look(request, self._reads, look, partial(queue._watch_tasks, names)) or [])
 
     async def _note(self, owner: str, names: Sequence[str]) -> None:
         """Note now and then who works on which queues."""

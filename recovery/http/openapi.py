@@ -273,6 +273,14 @@ def paths() -> dict[str, Any]:
                 (queue, also, wait),
             )
         },
+        "/queues/{queue}/claimable": {
+            "get": operation(
+                "Find out whether a task can be claimed, or wait until one can. Nothing is claimed.",
+                {"200": ("The queues that have such a task.", {"type": "array", "items": KEY})},
+                None,
+                (queue, also, wait),
+            )
+        },
         "/workers/{worker}": {
             "put": operation(
                 "Say once a minute that a worker is alive, while it has a long task.",

@@ -31,13 +31,14 @@ from recovery.model.messages import Access, AuthContext, Task
 from recovery.model.validation import is_text_key
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
+from recovery.queue.waking import AsyncAlarm
 from recovery.storage.backends import open_engine
 
 R = TypeVar("R")
 THREADS_MAX: Final = 32
 POOL_SIZE: Final = 10
 LOOK_SECONDS: Final = (0.3, 0.9)
-"""How long to pause before looking again for a client that waits."""
+"""How long to pause before looking again for a client that waits, unless it is woken."""
 REMEMBERED_MAX: Final = 1_000
 FIRST_CHARACTERS: Final = re.compile("[0-9a-f]{8,63}")
 
@@ -60,6 +61,7 @@ class Service:
         async def lifespan(_: Starlette) -> AsyncIterator[None]:
             yield
             self._threads.shutdown(wait=False, cancel_futures=True)
+            self.queue.close()
             self._engine.dispose()
 
         async def refused(_: Request, error: Exception) -> Response:
@@ -99,11 +101,11 @@ class Service:
         """Call a method of a queue in a thread."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, partial(method, *arguments, **options))
 
-    async def pause(self, until: float) -> bool:
+    async def pause(self, until: float, alarm: AsyncAlarm) -> bool:
         """Wait until it is time to look again. Return False if the client gets its answer now."""
         seconds = min(random.uniform(*LOOK_SECONDS), until - time.monotonic())
         if seconds > 0 and not self.is_ending():
-            await asyncio.sleep(seconds)
+            await alarm.sleep(seconds)
             return True
         return False
 

@@ -11,6 +11,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+import threading
 import time
 from functools import partial
 from pathlib import Path
@@ -120,6 +121,19 @@ def test_9_5_nothing_stays_on_a_connection(database_url, pooled):
                 assert connection.execute(f"SHOW {name}").fetchone() == (value,)
             assert connection.execute("SELECT count(*) FROM pg_prepared_statements").fetchone() == (0,)
             assert connection.execute("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'").fetchone() == (0,)
+
+
+def test_9_12_a_worker_is_woken_without_listening(database_url, pooled):
+    """LISTEN would stay on a connection that the next client gets."""
+    woken = threading.Event()
+    with Queue.open(pooled(database_url), principal="shop") as queue, contextlib.ExitStack() as stack:
+        stack.enter_context(queue._watch_tasks(["mail"], woken.set))
+        queue.send("mail", {}, delay=0.3)
+        assert woken.wait(START_SECONDS)
+        assert queue.claim("w", ["mail"])
+        for _ in range(SERVER_CONNECTIONS):
+            connection = stack.enter_context(psycopg.connect(pooled(database_url), prepare_threshold=None))
+            assert connection.execute("SELECT pg_listening_channels()").fetchall() == []
 
 
 def test_9_1_migrate(empty_url, pooled):
