@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from recovery.errors import StatementFailed
 from recovery.storage import clock, topics
 from recovery.storage.backends import backend_of
-from recovery.storage.backends.sql import json_values
+from recovery.storage.backends.sql import is_any, json_values
 from recovery.storage.settings import Settings
 
 
@@ -74,7 +74,8 @@ def is_among(column: sa.Column[Any], name: str, *, is_one: bool) -> sa.ColumnEle
     if is_one:
         return column == sa.bindparam(name)
     value = sa.cast(sa.column("value"), column.type)
-    return column.in_(sa.select(value).select_from(json_values(sa.bindparam(name, type_=sa.Text)).alias("list")))
+    values = sa.select(value).select_from(json_values(sa.bindparam(name, type_=sa.Text)).alias("list"))
+    return is_any(column, values.scalar_subquery())
 
 
 def among_parameter(name: str, values: Sequence[Any]) -> dict[str, Any]:

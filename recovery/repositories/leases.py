@@ -20,6 +20,7 @@ from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.journal import JournalRepository, Kind
 from recovery.storage import backends, topics
+from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, overdue_at
 
@@ -133,7 +134,7 @@ class LeaseRepository(Repository):
     def overdue_ids(self) -> Sequence[str]:
         """Return the task ids of all overdue rows."""
         inbox = self.tables.inbox
-        task_ids = sa.select(inbox.c.task_id).join(self.table, self.table.c.number == inbox.c.number)
+        task_ids = sa.select(sa.select(inbox.c.task_id).where(inbox.c.number == self.table.c.number).scalar_subquery())
         overdue = task_ids.where(is_overdue(self.table, self.open_states))
         return self.execute(overdue.order_by(overdue_at(self.table))).scalars().all()
 
@@ -160,10 +161,14 @@ def fenced(claim: Claim | Delivery, reason: str, row: Any) -> Fenced:
 @cache
 def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool) -> sa.Select[Any]:
     inbox = tables.inbox
-    rows = sa.select(inbox.c.task_id, inbox.c.sender, inbox.c.message_id, *_decisive(table)).join(
-        table, table.c.number == inbox.c.number
-    )
-    rows = rows.where(is_among(inbox.c.task_id, "task_ids", is_one=is_one))
+    message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
+    is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
+    if is_one:
+        rows = sa.select(*message, *_decisive(table)).join(table, is_its).where(is_wanted)
+    else:  # Without a join: see `is_any`.
+        ids = [sa.select(column).where(is_its).label(column.name) for column in message]
+        numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
+        rows = sa.select(*ids, *_decisive(table)).where(is_any(table.c.number, numbers))
     # In one order, so that two batches never wait for each other.
     return _with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True))
 

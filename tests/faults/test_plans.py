@@ -9,7 +9,9 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import Queue, open_engine
+from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, SETTINGS, envelope
+from tests.upgrade.samples import run_script
 
 ROWS = 20_000
 READ_MAX = 1000
@@ -69,6 +71,9 @@ def call_everything(queue, name):
 def engine(database_url):
     """An engine with one connection, on which the driver keeps prepared statements."""
     engine = open_engine(database_url, pool_size=1)
+    if engine.dialect.name == "postgresql":  # Otherwise it replaces the statistics that a test has chosen.
+        names = ("inbox", "tasks", "outbox", "journal")
+        run_script(database_url, "".join(f"ALTER TABLE {name} SET (autovacuum_enabled = off);" for name in names))
     yield engine
     engine.dispose()
 
@@ -86,6 +91,24 @@ def test_every_method_uses_its_indexes(backend, engine, clock, analysed):
     listen = {"sqlite": full_scans, "postgresql": rows_read}[backend]
     with listen(engine) as found:
         call_everything(queue, "after")
+    assert not found
+
+
+@only_postgresql
+@pytest.mark.parametrize("analysed", ["tasks", "inbox"])
+def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, clock, analysed):
+    """The statistics then say that a table has many pages and no rows. Rows are still found by their keys.
+
+    A claim may sort the open tasks in that state, until autovacuum has looked again.
+    """
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    queue.receive_all([envelope(str(number)) for number in range(8)], AUTH)
+    claims = queue.claim_batch("w", 8)
+    sa.event.listen(engine, "commit", lambda _: run_script(database_url, f"ANALYZE {analysed}"), once=True)
+    fill(engine)
+    with rows_read(engine) as found:
+        queue.finish_batch([(claim, 1) for claim in claims])
+        queue.reconcile()
     assert not found
 
 

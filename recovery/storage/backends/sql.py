@@ -44,3 +44,19 @@ def _postgresql_values(element: Any, compiler: Any, **options: Any) -> str:
 @compiles(json_values, "sqlite")
 def _sqlite_values(element: Any, compiler: Any, **options: Any) -> str:
     return f"json_each({compiler.process(element.clauses, **options)})"
+
+
+class is_any(FunctionElement[bool]):  # noqa: N801 - a SQL function
+    """`column IN (subquery)`, in a form that PostgreSQL cannot turn into a join.
+
+    If autovacuum saw a table while all its rows were uncommitted or deleted, PostgreSQL expects one row in it, and
+    begins a join by reading all of it.
+    """
+
+    inherit_cache = True
+
+
+@compiles(is_any)
+def _is_any(element: Any, compiler: Any, **options: Any) -> str:
+    column, subquery = (compiler.process(clause, **options) for clause in element.clauses)
+    return f"{column} = ANY (ARRAY{subquery})" if compiler.dialect.name == "postgresql" else f"{column} IN {subquery}"
