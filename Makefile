@@ -1,8 +1,8 @@
-# Every target needs Python 3.11 to 3.13 and make, and nothing else. PYTHON=... chooses the interpreter.
+# Every target needs Python 3.11 or later and make, and nothing else. PYTHON=... chooses the interpreter.
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test proof torture hosts check reference format bench bench-peers bench-setup baselines lock wheel clean FORCE
+.PHONY: help setup demo test proof torture hosts check reference format bench bench-peers baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -18,7 +18,7 @@ export PIP_NO_INPUT := 1
 # Many images turn compiled files off, and then each start of Python takes much longer.
 export PYTHONDONTWRITEBYTECODE :=
 
-RIGHT_VERSION := import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 13))
+RIGHT_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -31,12 +31,12 @@ $(STAMP): pyproject.toml requirements.lock
 	@[ ! -f $@ ] || [ "$$(cat $@)" = '$(CURDIR)' ] || rm -rf $(VENV)
 	@rm -f $@
 	@$(BIN)/python -c '$(RIGHT_VERSION)' 2>/dev/null || { \
-	  for python in $(or $(PYTHON),python3 python3.13 python3.12 python3.11); do \
+	  for python in $(or $(PYTHON),python3 python3.14 python3.13 python3.12 python3.11); do \
 	    "$$python" -c '$(RIGHT_VERSION)' 2>/dev/null && break; \
 	    python=; \
 	  done; \
 	  [ -n "$$python" ] || { \
-	    echo "recovery needs Python 3.11, 3.12 or 3.13, and $(or $(PYTHON),python3) is none of these:" \
+	    echo "recovery needs Python 3.11 or later, and $(or $(PYTHON),python3) is older or missing:" \
 	      "install one, or say where it is (make setup PYTHON=/path/to/python3.12)." >&2; exit 1; }; \
 	  echo "Making $(VENV) with $$("$$python" --version)"; \
 	  "$$python" -m venv --clear $(VENV) >/dev/null 2>&1 || "$$python" -m venv --clear --without-pip $(VENV); \
@@ -65,9 +65,11 @@ proof: setup ## run what takes long: planted faults, failover, full disks, PgBou
 	$(PYTEST) -n 3 -m proof $(TESTS)
 
 # URL is a database of yours, IMAGE a PostgreSQL image for Docker. Without them: SQLite and a server of our own.
+TORTURE = $(BIN)/recovery torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED))
+
 torture: setup ## kill, freeze and cut off processes for MINUTES (1), then check the contract (URL=, IMAGE=, SEED=)
-	$(BIN)/python -m tests.torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED)) \
-	  $(if $(URL),--url "$$URL") $(if $(IMAGE),--container "$(IMAGE)")
+	$(TORTURE) $(if $(URL),--url "$$URL") $(if $(IMAGE),--container "$(IMAGE)")
+	$(if $(URL)$(IMAGE),,$(TORTURE) --embedded)
 
 hosts: setup ## run the real coding agents as workers, with a scripted model, and kill them (ROUNDS=20)
 	$(BIN)/python -m tests.hosts --rounds $(or $(ROUNDS),20)
@@ -88,19 +90,16 @@ format: setup ## format the code
 # BENCH has the arguments of `recovery bench`, such as BENCH="contention --url postgresql://user@host/database".
 BENCH := contention end-to-end callers growth --sqlite --embedded --out bench-report
 
-bench: bench-setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--help: measure something else)
+bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--help: measure something else)
 	$(BIN)/recovery bench $(BENCH)
 
 # RECOVERY_PEERS_PYTHON names Python 3.12 or later if .venv has an older one: some of the other queues need it.
-bench-peers: bench-setup ## measure other queues beside this one
+bench-peers: setup ## measure other queues beside this one
 	$(BIN)/recovery bench peers --sqlite --embedded --rounds 3 --out bench-report
 
-baselines: bench-setup ## measure again what the README shows, also in Docker, in about half an hour
+baselines: setup ## measure again what the README shows, also in Docker, in about half an hour
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench peers --sqlite --embedded --rounds 5 --out benchmarks/baselines
-
-bench-setup: setup
-	@$(BIN)/python -c 'import matplotlib' 2>/dev/null || $(BIN)/python -m pip install --quiet 'matplotlib>=3.10'
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
 # The old lock is read first, so that only what must change does; UPGRADE=1 takes the newest of everything.

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import os
 import secrets
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,11 +16,14 @@ import sqlalchemy as sa
 
 from recovery import AuthContext, Envelope, Misconfigured, Queue, Receiver, migrate, open_engine
 
+from .postgres import Server, free_port
+
 SENDER = "benchmark"
 AUTH = AuthContext(SENDER)
 IMAGE = os.environ.get("RECOVERY_POSTGRES_IMAGE") or "postgres:17"
 NAMES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
 STORE_AT_ONCE = 1000
+START_SECONDS = 60.0
 DAY_SECONDS = 24 * 3600
 
 
@@ -38,18 +42,39 @@ class Tables:
         """Open the receiver of the replies."""
         return Receiver.open(self.url, table_prefix=self.prefix)
 
+    @property
+    def folder(self) -> Path | None:
+        """The folder of a SQLite file."""
+        url = sa.make_url(self.url)
+        return Path(str(url.database)).parent if url.get_backend_name() == "sqlite" else None
+
+    @contextlib.contextmanager
+    def begin(self) -> Iterator[sa.Connection]:
+        """A transaction on a connection of its own."""
+        engine = open_engine(self.url)
+        try:
+            with engine.begin() as connection:
+                yield connection
+        finally:
+            engine.dispose()
+
 
 @dataclass(frozen=True)
 class Database:
-    """A database, and its name in the report."""
+    """A database, and its name in the report. If its server is ours, `crash` kills it and starts it again."""
 
     name: str
     url: str
+    crash: Callable[[], None] | None = None
+
+    @property
+    def is_sqlite(self) -> bool:
+        return self.url.startswith("sqlite")
 
     @contextlib.contextmanager
     def new_tables(self) -> Iterator[Tables]:
         """Create empty tables: in a new file beside the SQLite file, or with a prefix of their own on PostgreSQL."""
-        if self.url.startswith("sqlite"):
+        if self.is_sqlite:
             with self.new_file() as url:
                 migrate(url)
                 yield Tables(url)
@@ -66,19 +91,17 @@ class Database:
         """The URL of a SQLite file that does not exist yet, on the same disk as the one that was named."""
         url = sa.make_url(self.url)
         parent = Path(url.database or "").absolute().parent
+        if not os.access(parent, os.W_OK):
+            raise Misconfigured(f"{parent} is no folder in which you may write. Name a file elsewhere with --url.")
         with tempfile.TemporaryDirectory(prefix="recovery-bench-", dir=parent) as folder:
             yield url.set(database=f"{folder}/bench.db").render_as_string()
 
 
 def _drop(tables: Tables) -> None:
-    engine = open_engine(tables.url)
-    try:
-        with engine.begin() as connection:
-            names = [name for name in sa.inspect(connection).get_table_names() if name.startswith(tables.prefix)]
-            if names:
-                connection.exec_driver_sql(f"DROP TABLE {', '.join(names)} CASCADE")
-    finally:
-        engine.dispose()
+    with tables.begin() as connection:
+        names = [name for name in sa.inspect(connection).get_table_names() if name.startswith(tables.prefix)]
+        if names:
+            connection.exec_driver_sql(f"DROP TABLE {', '.join(names)} CASCADE")
 
 
 def named(url: str) -> Database:
@@ -95,36 +118,59 @@ def temporary_sqlite() -> Database:
 
 @contextlib.contextmanager
 def embedded() -> Iterator[Database]:
-    """A PostgreSQL server for this run. The tests have the code that starts it, so this needs a checkout."""
-    try:
-        from tests.plugins.pg_server import start_server
-    except ImportError as error:
-        raise Misconfigured("--embedded needs a checkout of the project. Use --url or --container instead.") from error
-    try:
-        server = start_server(durable=True)
-    except Exception as error:
-        raise Misconfigured(f"--embedded could not start PostgreSQL. {error}") from error
-    with contextlib.closing(server):
-        yield Database(NAMES["postgresql"], server.admin_url)
+    """A PostgreSQL server for this run."""
+    require("--embedded", "psycopg")
+    with contextlib.closing(Server.create(durable=True)) as server:
+
+        def crash() -> None:
+            server.stop_immediate()
+            server.start()
+
+        yield Database(NAMES["postgresql"], server.admin_url, crash)
 
 
 @contextlib.contextmanager
 def container(image: str) -> Iterator[Database]:
     """A PostgreSQL server in a container for this run."""
+    require("--container", "psycopg", "testcontainers")
+    from docker.errors import DockerException
+    from testcontainers.community.postgres import PostgresContainer
+
     try:
-        from docker.errors import DockerException
-        from testcontainers.community.postgres import PostgresContainer
-    except ImportError as error:
-        raise Misconfigured("--container needs testcontainers: pip install 'testcontainers>=4.15'") from error
-    try:
-        server = PostgresContainer(image).start()
+        # A port that Docker chooses would change with a restart.
+        server = PostgresContainer(image, password=secrets.token_hex(16)).with_bind_ports(5432, free_port()).start()
     except DockerException as error:
         raise Misconfigured(f"--container could not start {image} with Docker: {error}") from error
+
+    def crash() -> None:
+        server.get_wrapped_container().kill()
+        server.get_wrapped_container().start()
+        _wait_for(url)
+
     try:
-        url = sa.make_url(server.get_connection_url()).set(drivername="postgresql")
-        yield Database("PostgreSQL in a container", url.render_as_string(hide_password=False))
+        url = server.get_connection_url(driver=None)
+        yield Database("PostgreSQL in a container", url, crash)
     finally:
         server.stop()
+
+
+def require(option: str, *modules: str) -> None:
+    """Raise Misconfigured unless these modules of the extra `bench` are installed."""
+    if missing := [module for module in modules if importlib.util.find_spec(module) is None]:
+        raise Misconfigured(f"{option} needs {' and '.join(missing)}. Install recovery with the extra `bench`.")
+
+
+def _wait_for(url: str) -> None:
+    import psycopg
+
+    until = time.monotonic() + START_SECONDS
+    while True:
+        try:
+            return psycopg.connect(url, connect_timeout=2).close()
+        except psycopg.OperationalError:
+            if time.monotonic() > until:
+                raise
+            time.sleep(0.05)
 
 
 def messages(count: int, name: str = "message") -> Iterator[Envelope]:

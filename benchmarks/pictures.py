@@ -133,3 +133,20 @@ def _peers(figure: Figure, points: list[Point]) -> None:
             axes.xaxis.set_visible(False)
             axes.spines.bottom.set_visible(False)
             axes.set_title(f"{database}: {column.replace('_', ' ')}", fontsize=9)
+
+
+def draw_timeline(progress: dict[str, list[float]], faults: dict[str, list[float]], folder: Path) -> None:
+    """Draw a torture: how the work went on, and below it the faults. Each list has times."""
+    start = min((at for times in (*progress.values(), *faults.values()) for at in times), default=0)
+    with rc_context(STYLE):
+        figure = Figure((9.6, 5.4), layout="constrained")
+        above, below = figure.subplots(2, sharex=True, height_ratios=(2, 1))
+        for label, times in progress.items():
+            above.plot(sorted(at - start for at in times), range(len(times)), drawstyle="steps-post", label=label)
+        above.legend()
+        for label, times in faults.items():
+            below.plot([at - start for at in times], [label] * len(times), "|", color="#444444")
+        below.margins(y=0.15)
+        below.set_xlabel("seconds")
+        for suffix in ("png", "svg"):
+            figure.savefig(folder / f"timeline.{suffix}", dpi=144)

@@ -56,6 +56,7 @@ GROUPS: Final = {
     "Evaluate": {
         "demo": ("demo:demo", "Watch a message survive a series of failures."),
         "bench": ("bench:bench", "Measure throughput and latency."),
+        "torture": ("torture:torture", "Kill and freeze processes, then check the guarantees."),
     },
 }
 """For each command: its module in this folder with its function, and its line in the help (empty to hide it)."""

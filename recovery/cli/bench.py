@@ -16,11 +16,12 @@ PLACES = ("recovery.benchmarks", "benchmarks")
 
 def bench(context: typer.Context) -> None:
     """Measure the queue on your own database. `recovery bench --help` lists what can be measured."""
-    raise typer.Exit(_benchmarks().main(context.args, prog="recovery bench"))
+    raise typer.Exit(benchmarks_module("__main__").main(context.args, prog="recovery bench"))
 
 
-def _benchmarks() -> ModuleType:
+def benchmarks_module(module: str) -> ModuleType:
+    """Import a module of the benchmarks, which no other command has to wait for."""
     for name in PLACES:
         if importlib.util.find_spec(name) is not None:
-            return importlib.import_module(f"{name}.__main__")
+            return importlib.import_module(f"{name}.{module}")
     raise Misconfigured("the benchmarks are missing from this installation; install recovery again.")

@@ -77,13 +77,6 @@ def test_the_installed_command_runs_without_a_server(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.proof
-def test_postgresql_in_a_container(capsys):
-    """`--container` without a name takes the image of RECOVERY_POSTGRES_IMAGE."""
-    assert main(["contention", "--container", *SMALL]) == 0
-    assert "| PostgreSQL in a container | 2 | 100 |" in capsys.readouterr().out
-
-
 def test_without_matplotlib_only_the_picture_is_missing(tmp_path, monkeypatch, capsys):
     """The rest of the report is written, and a sentence says what to install."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)

@@ -1,15 +1,10 @@
-"""What people install: the wheel, its dependencies, and the targets of `make`."""
+"""What people install: the dependencies, and the targets of `make`."""
 
-import os
 import re
 import subprocess
-import sys
 import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
-
-import pytest
-import uv
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -21,29 +16,14 @@ def run(*command, **options):
     return ran.stdout
 
 
-@pytest.mark.proof
-def test_the_wheel_works_without_the_checkout(tmp_path):
-    """It has the command, the migrations and the benchmarks."""
-    offline = (uv.find_uv_bin(), "--offline", "--no-cache", "--quiet")
-    run(*offline, "build", "--no-build-isolation", "--python", sys.executable, "--out-dir", tmp_path, cwd=ROOT)
-    (wheel,) = tmp_path.glob("*.whl")
-    installed = tmp_path / "installed"
-    run(*offline, "pip", "install", "--no-deps", "--python", sys.executable, "--target", installed, wheel)
-    environment = {**os.environ, "PYTHONPATH": str(installed), "RECOVERY_URL": "sqlite:///q.db"}
-    found = run(sys.executable, "-c", "import recovery; print(recovery.__file__)", cwd=tmp_path, env=environment)
-    assert found.startswith(str(installed))
-    assert run(installed / "bin" / "recovery", "migrate", cwd=tmp_path, env=environment) == "sqlite:///q.db is ready.\n"
-    small = ("--tasks", 20, "--processes", 1)
-    assert "| SQLite | 1 | 100 |" in run(
-        installed / "bin" / "recovery", "bench", "contention", *small, cwd=tmp_path, env=environment
-    )
-
-
 def test_what_is_imported_is_installed_and_nothing_else():
     """The dependencies and the extras are the packages that the library imports."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    names = [*project["dependencies"], *(name for extra, names in extras.items() if extra != "all" for name in names)]
+    names = [
+        *project["dependencies"],
+        *(name for extra, names in extras.items() if extra not in ("all", "bench") for name in names),
+    ]
     required = {re.split(r"[^\w-]", name)[0].replace("-", "_") for name in names}
     code = "\n".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))
     installed = packages_distributions()

@@ -30,6 +30,11 @@ from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 
 
+def plain_engine(url, **options):
+    """An application's own engine. SQLAlchemy 2.0 would take psycopg2 unless the URL names the driver."""
+    return sa.create_engine(url.replace("postgresql:", "postgresql+psycopg:"), **options)
+
+
 def test_9_1_migrate(backend, empty_url):
     """`migrate` creates the tables and, on SQLite, the file, for its owner only; again it changes nothing."""
     assert migrate(empty_url) == migrate(empty_url)
@@ -113,7 +118,7 @@ def test_9_2_a_file_without_wal(tmp_path):
     """A file in another journal mode is refused, or brought back to WAL; it is never used without."""
     url = f"sqlite:///{tmp_path}/recovery.db"
     migrate(url)
-    plain = sa.create_engine(url)
+    plain = plain_engine(url)
     with plain.connect() as connection:
         assert connection.exec_driver_sql("PRAGMA journal_mode = DELETE").scalar() == "delete"
         connection.rollback()
@@ -133,7 +138,7 @@ def test_9_2_another_encoding(backend, postgres_server):
     name = sa.make_url(url).database
     postgres_server.drop_database(url)
     create = f"CREATE DATABASE {name} ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0"
-    administrator = sa.create_engine(postgres_server.admin_url, isolation_level="AUTOCOMMIT")
+    administrator = plain_engine(postgres_server.admin_url, isolation_level="AUTOCOMMIT")
     with administrator.connect() as connection:
         connection.execute(sa.text(create))
     administrator.dispose()
@@ -210,7 +215,7 @@ def test_9_4_refused_connections(backend, own_queue, engine, database_url):
     """Without a transaction, with AUTOCOMMIT or at another isolation level, Misconfigured is raised."""
     with engine.connect() as connection, pytest.raises(Misconfigured):
         own_queue.on(connection).receive(envelope(), AUTH)
-    plain = sa.create_engine(database_url, isolation_level="AUTOCOMMIT")
+    plain = plain_engine(database_url, isolation_level="AUTOCOMMIT")
     with plain.connect() as connection, connection.begin(), pytest.raises(Misconfigured):
         own_queue.on(connection).receive(envelope(), AUTH)
     plain.dispose()
@@ -224,13 +229,13 @@ def test_9_4_refused_connections(backend, own_queue, engine, database_url):
 
 def test_9_4_engines(backend, database_url):
     """An engine of the caller's own must be prepared before its first connection."""
-    plain = sa.create_engine(database_url)
+    plain = plain_engine(database_url)
     with pytest.raises(Misconfigured, match="prepare_engine"):
         Queue(plain)
     with plain.connect(), pytest.raises(Misconfigured):
         prepare_engine(plain)
     plain.dispose()
-    engine = prepare_engine(sa.create_engine(database_url))
+    engine = prepare_engine(plain_engine(database_url))
     with Queue(engine, **SETTINGS) as queue:
         queue.receive(envelope(deadline=4e9), AUTH)
     with engine.connect() as connection:  # The queue does not close an engine that it was given.

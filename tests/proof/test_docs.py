@@ -28,7 +28,7 @@ BLOCK = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL
 INSTEAD = {
     "make": 'exec {make} --dry-run --directory="$ROOT" "$@" > /dev/null',
     "pip": '[ "$1" = install ]',
-    "recovery": 'if [ "$1" = bench ]; then exec {recovery} "$@" --help > /dev/null; else exec {recovery} "$@"; fi',
+    "recovery": 'case $1 in bench|torture) exec {recovery} "$@" --help > /dev/null;; *) exec {recovery} "$@";; esac',
 }
 """Programs that stand in for others, so that nothing is installed or measured."""
 

@@ -8,11 +8,12 @@ from functools import partial
 
 import pytest
 
+from benchmarks.databases import Database
+from benchmarks.torture.report import facts
+from benchmarks.torture.run import torture
 from recovery import CommitUnknown, Queue, ReadOnly, Receiver, Unavailable, migrate
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.proof.servers import new_pair, until
-from tests.torture.places import new_place
-from tests.torture.run import torture
 
 pytestmark = pytest.mark.proof
 TORTURE_SECONDS = 30.0
@@ -23,20 +24,17 @@ WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
 def test_9_3_under_load(tmp_path):
     """Primaries crash during a torture. Its checker compares what was acknowledged with what is stored."""
-    with new_pair() as pair, new_place(pair.url, crash=pair.fail_over) as place:
-        verdict, faults = torture(place, TORTURE_SECONDS, SEED, tmp_path)
-    assert verdict.violations == {}
-    assert min(faults["server crashes"], verdict.acknowledged) > 0
+    with new_pair() as pair:
+        report = facts(torture(Database("a pair", pair.url, pair.fail_over), TORTURE_SECONDS, SEED, tmp_path))
+    assert report["findings"] == []
+    assert min(report["crashes"], report["acknowledged"]) > 0
 
 
 def test_9_3_an_asynchronous_standby_loses_messages(tmp_path):
     """The checker notices what a standby had not received yet when it was promoted."""
-    with (
-        new_pair(is_synchronous=False) as pair,
-        new_place(pair.url, crash=partial(pair.fail_over, seconds_behind=2)) as place,
-    ):
-        verdict, _ = torture(place, TORTURE_SECONDS, SEED, tmp_path)
-    assert verdict.lost > 0
+    with new_pair(is_synchronous=False) as pair:
+        database = Database("a pair", pair.url, partial(pair.fail_over, seconds_behind=2))
+        assert facts(torture(database, TORTURE_SECONDS, SEED, tmp_path))["lost"] > 0
 
 
 @pytest.mark.parametrize("event", ["pg_cancel_backend", "pg_terminate_backend", "crash"])

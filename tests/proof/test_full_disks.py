@@ -14,8 +14,8 @@ import pytest
 import sqlalchemy as sa
 from psycopg import sql
 
+from benchmarks.postgres import give_to_server_user
 from recovery import Queue, Receiver, Unavailable, migrate, open_engine
-from tests.plugins.pg_server import give_to_server_user
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 
 pytestmark = [pytest.mark.proof, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]

@@ -20,9 +20,9 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
+from benchmarks.postgres import give_to_server_user, server_user
 from recovery import Queue, Receiver, migrate
 from tests.plugins.databases import only_postgresql
-from tests.plugins.pg_server import give_to_server_user, server_user
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 

@@ -17,6 +17,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing.connection import Client, Listener
 from pathlib import Path
 from typing import Any, NoReturn
@@ -39,11 +40,16 @@ from recovery import (
     Unavailable,
     migrate,
 )
-from tests.torture.history import Recorded
+from recovery.testing import History
+from recovery.testing.recording import RecordedQueue, RecordedReceiver
+
+from .faults import FaultLog, exit_at_a_commit, shift_clock
 
 SENDER = "torture"
 AUTH = AuthContext(SENDER)
-QUEUES = ("default", "other")
+QUEUES = ("default", "shared")
+COMMAND_QUEUES = ("shared", "commands")
+"""Those of `recovery work`. It competes with the hand-written workers for one of them."""
 LEASE_SECONDS = 1.0
 SETTINGS: dict[str, Any] = {
     "allowed_sources": {SENDER},
@@ -59,6 +65,9 @@ EXPECTED = (*OUTAGES, Fenced, PayloadCollision)
 OPEN_MAX = 300
 ANSWER_SECONDS = 1.0
 LIFE_SECONDS = (2.0, 8.0)
+BURST = 12
+true_time = time.time
+"""Stays right in a process whose clock is shifted."""
 
 
 @dataclass(frozen=True)
@@ -71,6 +80,7 @@ class Plan:
     seed: int
     listener: Listener
     database_folder: Path | None
+    log: FaultLog
 
 
 @dataclass(frozen=True)
@@ -89,9 +99,9 @@ def send(actor: Actor) -> None:
     queue, chance = actor.subject, actor.chance
     number = next(actor.numbers)
     if number % 20 == 0:
-        while sum(queue.counts().open.values()) > OPEN_MAX:
+        while sum(queue.queue.counts().open.values()) > OPEN_MAX:
             time.sleep(0.2)
-    envelope = message(f"{actor.name}:{number}", chance)
+    envelope = message(f"{actor.name}:{number}", chance, chance.choice(("default", *QUEUES)))
     ack = until_answered(queue.receive, envelope, AUTH)
     habit = chance.random()
     if habit < 0.1:
@@ -101,21 +111,21 @@ def send(actor: Actor) -> None:
     elif habit < 0.2:
         queue.cancel(ack.task_id)
     elif habit < 0.25:
-        more = [message(f"{actor.name}:{number}:{position}", chance) for position in range(3)]
+        more = [message(f"{actor.name}:{number}:{position}", chance, "commands") for position in range(BURST)]
         until_answered(queue.receive_all, [envelope, *more], AUTH)
     time.sleep(chance.uniform(0, 0.15))
 
 
-def message(message_id: str, chance: random.Random) -> Envelope:
-    """A message of its own size, queue and priority. A few expire within seconds."""
+def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
+    """A message of its own size and priority. A few expire within seconds."""
     seconds = chance.uniform(0.5, 3) if chance.random() < 0.05 else 3600
     return Envelope(
         message_id=message_id,
         sender=SENDER,
         payload={"message": message_id, "text": "é" * chance.randrange(500)},
-        deadline=time.time() + seconds,
+        deadline=true_time() + seconds,
         max_attempts=chance.choice((1, 3, 10)),
-        queue=chance.choice(QUEUES),
+        queue=queue,
         priority=chance.randrange(3),
     )
 
@@ -133,11 +143,11 @@ def work(actor: Actor) -> None:
     """Claim one task or some, and end each in one of the ways there are."""
     queue, chance = actor.subject, actor.chance
     if chance.random() < 0.3:
-        claims = queue.claim_batch(actor.name, 5, QUEUES)
+        claims = queue.claim(actor.name, 5, QUEUES)
         time.sleep(chance.uniform(0, 0.02))
         queue.finish_batch([(claim, result(claim)) for claim in claims])
     else:
-        claims = [claim for claim in [queue.claim(actor.name, QUEUES)] if claim]
+        claims = queue.claim(actor.name, 1, QUEUES)
         for claim in claims:
             end(queue, claim, chance)
     if not claims:
@@ -176,7 +186,7 @@ def deliver(actor: Actor) -> None:
     if actor.chance.random() < 0.5:
         delivered = queue.dispatch_once(receiver, actor.name)
     elif delivered := queue.claim_reply(actor.name):
-        deliver_by_hand(queue, receiver, delivered, actor.chance)
+        deliver_by_hand(queue, receiver, delivered[0], actor.chance)
     if not delivered:
         time.sleep(0.1)
 
@@ -219,27 +229,16 @@ def accept(actor: Actor) -> None:
             connection.send_bytes(json.dumps(receipt.duplicate).encode())
 
 
-@dataclass(frozen=True)
-class CountingReceiver:
-    """A receiver whose effect is a row in a table of its own, which takes a reply as often as it comes."""
-
-    receiver: Receiver
-    table: str
-
-    def accept(self, reply_id: str, payload: str) -> Receipt:
-        """Store a receipt, and count the effect in the same transaction."""
-        return self.receiver.accept(reply_id, payload, self._apply)
-
-    def _apply(self, connection: sa.Connection, reply_id: str, _payload: str) -> None:
-        connection.execute(sa.text(f"INSERT INTO {self.table} VALUES (:reply_id)"), {"reply_id": reply_id})
-
-
 def keep(actor: Actor) -> None:
     """Do what a scheduler and a curious person do."""
     actor.subject.reconcile()
-    actor.subject.counts()
-    for reply in actor.subject.replies(limit=3):
-        actor.subject.explain(reply.task_id)
+
+    def look() -> None:
+        actor.subject.queue.counts()
+        for reply in actor.subject.queue.replies(limit=3):
+            actor.subject.queue.explain(reply.task_id)
+
+    actor.subject.note("read", look, lambda _: {})
     time.sleep(actor.chance.uniform(0.1, 0.5))
 
 
@@ -266,27 +265,36 @@ def live(plan: Plan, role: str, name: str) -> NoReturn:
 
 
 def _live(plan: Plan, role: str, name: str, chance: random.Random) -> None:
-    with opened(plan.url, plan.prefix, role) as subject:
+    history = History(plan.folder / f"{name}.jsonl", name, true_time, sync=False)
+    if plan.database_folder is None and chance.random() < 0.2:  # On SQLite, the host's clock is the queue's.
+        shift_clock(plan.log, name, chance)
+    if chance.random() < 0.3:
+        sa.event.listen(sa.Engine, "engine_connect", partial(exit_at_a_commit, plan.log, name, chance), once=True)
+    with opened(plan.url, plan.prefix, role, history) as subject:
         # A service may open its queue and then daemonize: the parent leaves the block, and the child goes on.
         child = os.fork() if chance.random() < 0.3 else 0
         if not child:
-            _use(plan, role, name, Recorded(subject, plan.folder / f"{name}.jsonl"), chance)
+            _use(plan, role, name, subject, chance)
     if child:
         os.waitpid(child, 0)
 
 
 @contextlib.contextmanager
-def opened(url: str, prefix: str, role: str) -> Iterator[Any]:
-    """What this role uses."""
+def opened(url: str, prefix: str, role: str, history: History) -> Iterator[Any]:
+    """What this role uses. A receiver's effect is a row in a table that takes a reply as often as it comes."""
+
+    def apply(connection: sa.Connection, reply_id: str, _payload: str) -> None:
+        connection.execute(sa.text(f"INSERT INTO {prefix}applied VALUES (:reply_id)"), {"reply_id": reply_id})
+
     if role == "receiver":
-        with Receiver.open(url, table_prefix=prefix) as receiver:
-            yield CountingReceiver(receiver, f"{prefix}applied")
+        with Receiver.open(url, table_prefix=prefix, apply=apply) as receiver:
+            yield RecordedReceiver(receiver, history)
     else:
         with Queue.open(url, table_prefix=prefix, **SETTINGS) as queue:
-            yield queue
+            yield RecordedQueue(queue, history)
 
 
-def _use(plan: Plan, role: str, name: str, subject: Recorded, chance: random.Random) -> None:
+def _use(plan: Plan, role: str, name: str, subject: Any, chance: random.Random) -> None:
     """Let the threads of this role run for some seconds, and do beside them what other parts of a program do."""
     step, threads = STEPS[role]
     for number in range(threads):
@@ -316,7 +324,7 @@ def _migrate(plan: Plan) -> None:
 
 
 def _read_files(plan: Plan) -> None:
-    """Read every file beside the database: closing one drops the locks that this process has on it."""
+    """Open every file beside the database: closing one drops the locks that this process has on it."""
     for file in plan.database_folder.iterdir() if plan.database_folder else ():
         with contextlib.suppress(FileNotFoundError):
-            file.read_bytes()
+            file.open("rb").close()

@@ -1,0 +1,72 @@
+"""Outside the checkout, installed from the wheel or from a git URL, everything works on both databases."""
+
+import json
+import shutil
+import sys
+from functools import cache, partial
+
+import pytest
+import uv
+
+from recovery import Queue, Receiver
+from tests.proof.environments import ROOT, new_environment, run
+
+pytestmark = pytest.mark.proof
+CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2)
+
+
+def wheel(folder):
+    """Build the source archive, and from it the wheel."""
+    run(uv.find_uv_bin(), "build", "--no-build-isolation", "--python", sys.executable, "--out-dir", folder, cwd=ROOT)
+    return f"recovery[bench] @ {next(folder.glob('*.whl')).as_uri()}"
+
+
+def git_url(folder):
+    """Commit the files as they are now to a new repository."""
+    copy = folder / "repository"
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".git", ".venv", ".*_cache", ".hosts", "__pycache__"))
+    for arguments in (("init",), ("add", "."), ("commit", "--no-gpg-sign", "-m", "Copy")):
+        run("git", "-c", "user.name=test", "-c", "user.email=test@example.invalid", *arguments, cwd=copy)
+    return f"recovery[postgres] @ git+{copy.as_uri()}"
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory):
+    """Returns the `recovery` command that was installed from a source."""
+
+    @cache
+    def install(source):
+        folder = tmp_path_factory.mktemp(source.__name__)
+        return new_environment(folder / "venv", sys.executable, source(folder)) / "recovery"
+
+    return install
+
+
+@pytest.mark.parametrize("source", [wheel, git_url])
+def test_a_message_goes_its_whole_way(installed, source, empty_url, tmp_path):
+    """Migrate, send, work and deliver; then the contention benchmark on the same database."""
+    recovery = partial(run, installed(source), cwd=tmp_path, RECOVERY_URL=empty_url)
+    (tmp_path / "add.py").write_text("def add(payload):\n    return sum(payload['numbers'])\n")
+    (tmp_path / "sum.jsonl").write_text('{"message_id": "sum-1", "payload": {"numbers": [2, 3]}}\n')
+    recovery("migrate")
+    recovery("send", "--as", "me", "--file", "sum.jsonl")
+    recovery("work", "--handler", "add:add", "--drain")
+    recovery("deliver", "--to", empty_url, "--drain")
+    with Queue.open(empty_url) as queue, Receiver.open(empty_url) as receiver:
+        assert ([queue.task(task.task_id).result for task in queue.tasks()], receiver.effect_count()) == ([5], 1)
+    assert "| 2 | 100 |" in recovery(*CONTENTION, "--url", empty_url)
+
+
+def test_the_extra_bench_starts_servers_and_draws(installed, tmp_path):
+    """`--container` without a name takes the image of RECOVERY_POSTGRES_IMAGE."""
+    printed = run(installed(wheel), *CONTENTION, "--embedded", "--container", "--out", ".", cwd=tmp_path)
+    assert "| PostgreSQL | 2 | 100 |" in printed
+    assert "| PostgreSQL in a container | 2 | 100 |" in printed
+    assert (tmp_path / "contention.png").exists()
+
+
+def test_the_torture_needs_no_extra(installed, tmp_path):
+    """It finds its own handlers in the installed package, and leaves nothing behind."""
+    printed = run(installed(git_url), "torture", "--minutes", 0.1, "--json", cwd=tmp_path, TMPDIR=str(tmp_path))
+    assert json.loads(printed)["done_by_recovery_work"] > 0
+    assert list(tmp_path.iterdir()) == []

@@ -1,0 +1,66 @@
+"""The options of `recovery torture`. `make torture` has the long runs."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+import sqlalchemy as sa
+
+from benchmarks.databases import IMAGE, Tables
+from recovery import Queue
+from tests.plugins.databases import only_postgresql
+
+pytestmark = pytest.mark.proof
+
+
+def torture(*options):
+    command = [sys.executable, "-m", "recovery", "torture", "--minutes=0.1", "--seed=1", "--json", *options]
+    return subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
+
+
+def report_of(*options):
+    ran = torture(*options)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    report = json.loads(ran.stdout)
+    assert min(report["kills"], report["done_by_recovery_work"]) > 0
+    return report
+
+
+@only_postgresql
+def test_your_database_stays_as_it_was(database_url, tmp_path):
+    """Its tables, tasks and sessions are untouched. `--out` keeps the report, and is never overwritten."""
+    with Queue.open(database_url, principal="me") as queue, Tables(database_url).begin() as connection:
+        ack, names = queue.send("default", {}), set(sa.inspect(connection).get_table_names())
+        report = report_of("--url", database_url, "--out", tmp_path)
+        assert (queue.task(ack.task_id).state, set(sa.inspect(connection).get_table_names())) == ("pending", names)
+    assert "is from an earlier run" in torture("--out", tmp_path).stderr
+    assert json.loads((tmp_path / "report.json").read_text()) == report
+    assert (tmp_path / "timeline.png").exists()
+
+
+def test_a_container_is_killed():
+    """Nothing is lost by that."""
+    assert report_of("--container", IMAGE)["crashes"] > 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
+def test_the_disk_is_filled():
+    """Nothing is lost by that."""
+    assert report_of("--full-disk")["full_disks"] > 0
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        (["--minutes=nan"], "above 0 and at most 1440"),
+        (["--embedded", "--container=postgres"], "only one of"),
+        (["--embedded", "--full-disk"], "is for SQLite"),
+        (["--url=sqlite:///missing/folder/queue.db"], "Name a file elsewhere"),
+    ],
+)
+def test_unusable_options_are_refused(options, sentence):
+    """The exit code is 2, and a sentence says what to do."""
+    ran = torture(*options)
+    assert (ran.returncode, sentence in ran.stderr) == (2, True), ran.stderr
