@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import sys
 import textwrap
@@ -18,6 +17,7 @@ from typer.core import TyperCommand
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.cli.local_file import default_url_with_hint
 from recovery.model.canonical import REPLY_PREFIX
+from recovery.model.fields import parse_span
 from recovery.model.suggestions import suggested, suggesting
 from recovery.operations.explain import printable
 from recovery.storage.settings import default_url, is_service
@@ -52,7 +52,6 @@ Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reas
 TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 
 ID_CHARACTERS: Final = 12
-UNITS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 URL_OPTIONS: Final = ("host", "hostaddr", "port", "dbname", "user", "service", "options", "target_session_attrs")
 TLS_OPTIONS: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey")
 """These options of a URL are repeated in suggestions. Any other one may be a secret."""
@@ -133,10 +132,10 @@ def message_name(queue: Queue, task_id: str) -> str:
 
 def age(text: str) -> float:
     """Return the seconds of `30s`, `5m`, `2h`, `1d` or `1w`."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhdw])", text)
-    if match is None:
+    seconds = parse_span(text)
+    if seconds is None:
         raise typer.BadParameter("Write a time like 30s, 5m, 2h, 1d or 1w.")
-    return float(match[1]) * UNITS[match[2]]
+    return seconds
 
 
 def clock_time(seconds: float) -> str:

@@ -6,12 +6,13 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
-from typing import Annotated, Any
+from dataclasses import asdict, replace
+from typing import Annotated
 
 import typer
 
 from recovery import Queue, Reply, Task, WrongState
+from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
@@ -21,7 +22,6 @@ from recovery.cli.options import (
     Url,
     UrlOrService,
     Why,
-    age,
     clock_time,
     confirmed,
     cut,
@@ -34,37 +34,21 @@ from recovery.cli.options import (
     wrapped,
 )
 from recovery.model.canonical import reply_id
+from recovery.model.filters import TaskFilter
 from recovery.model.states import DEAD, TASK_OPEN
 from recovery.model.suggestions import suggested
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent
 
-State = Annotated[
-    str | None,
-    typer.Option("--state", metavar="STATE", help="Only pending, running, done, failed, cancelled or expired tasks."),
-]
-QueueName = Annotated[str | None, typer.Option("--queue", metavar="NAME", help="Only tasks of this queue.")]
-Sender = Annotated[str | None, typer.Option("--from", metavar="NAME", help="Only tasks of this sender.")]
-Message = Annotated[
-    str | None, typer.Option("--message", metavar="TEXT", help="Only tasks with this text in the message id.")
-]
-Since = Annotated[
-    str | None, typer.Option("--since", metavar="TIME", help="Only tasks received since then, such as 30m, 2h or 1d.")
-]
-Until = Annotated[str | None, typer.Option("--until", metavar="TIME", help="Only tasks received before that.")]
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print how many there are.")]
 
 
+@with_filter
 def list_tasks(
     *,
-    state: State = None,
-    queue_name: QueueName = None,
-    sender: Sender = None,
-    message: Message = None,
-    since: Since = None,
-    until: Until = None,
+    wanted: TaskFilter,
     limit: Annotated[int, typer.Option("--limit", min=1, metavar="NUMBER", help="How many tasks to show.")] = 20,
     after: Annotated[
         str | None, typer.Option("--after", metavar="TASK", help="Show the next page, after this task.")
@@ -75,7 +59,6 @@ def list_tasks(
 ) -> None:
     """List tasks, the newest first. Tasks that were retried are left out."""
     with opened(Queue, url, table_prefix) as queue:
-        wanted = filters(state, queue_name, sender, message, since, until)
         last = explained(queue, after).task if after else None
         tasks: list[Task] = []
         for task in found(queue, wanted, last):
@@ -107,29 +90,9 @@ def list_tasks(
         print(f"There are more: add --after {tasks[-1].task_id[:ID_CHARACTERS]}", file=sys.stderr)
 
 
-def filters(
-    state: str | None = None,
-    queue_name: str | None = None,
-    sender: str | None = None,
-    message: str | None = None,
-    since: str | None = None,
-    until: str | None = None,
-) -> dict[str, Any]:
-    """Return the arguments for `Queue.tasks`."""
-    now = time.time()
-    return {
-        "state": state,
-        "queue": queue_name,
-        "sender": sender,
-        "message_id": message,
-        "since": None if since is None else now - age(since),
-        "until": None if until is None else now - age(until),
-    }
-
-
-def found(queue: Queue, wanted: dict[str, Any], after: Task | None = None) -> Iterator[Task]:
+def found(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
     """Yield all tasks that fit and were not retried, the newest first."""
-    while page := queue.tasks(**wanted, after=after):
+    while page := queue.tasks(**wanted.arguments(), after=after):
         yield from (task for task in page if task.retried_as is None)
         after = page[-1]
 
@@ -186,15 +149,11 @@ def tree(tasks: list[Task]) -> list[str]:
     return table(rows)
 
 
+@with_filter
 def retry(
     *,
     task_id: OneTask = None,
-    state: State = None,
-    queue_name: QueueName = None,
-    sender: Sender = None,
-    message: Message = None,
-    since: Since = None,
-    until: Until = None,
+    wanted: TaskFilter,
     by: By = None,
     why: Why = None,
     yes: Yes = False,
@@ -208,15 +167,14 @@ def retry(
     TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --state and the other filters
     choose all tasks that fit: recovery retry --state failed --since 1h
     """
-    if (task_id is None) == (state is None):
+    if (task_id is None) == (wanted.state is None):
         raise typer.BadParameter("Name one task, or choose tasks with --state.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
             task_ids = [explained(queue, task_id).task_id]
         else:
-            wanted = filters(state, queue_name, sender, message, since, until)
             task_ids = [task.task_id for task in found(queue, wanted)]
-            if not confirmed(f"{counted(task_ids, 'task')} {state}.", yes=yes, dry_run=dry_run):
+            if not confirmed(f"{counted(task_ids, 'task')} {wanted.state}.", yes=yes, dry_run=dry_run):
                 return
 
         def run_again(one: str) -> str:
@@ -228,15 +186,11 @@ def retry(
         act(task_ids, run_again)
 
 
+@with_filter
 def cancel(
     *,
     task_id: OneTask = None,
-    state: State = None,
-    queue_name: QueueName = None,
-    sender: Sender = None,
-    message: Message = None,
-    since: Since = None,
-    until: Until = None,
+    wanted: TaskFilter,
     by: By = None,
     why: Why = None,
     yes: Yes = False,
@@ -250,15 +204,14 @@ def cancel(
     TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --queue and the other filters
     choose all open tasks that fit: recovery cancel --queue code
     """
-    wanted = filters(state, queue_name, sender, message, since, until)
-    if (task_id is None) == (not any(wanted.values())):
+    if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
             task_ids = [explained(queue, task_id).task_id]
         else:
-            states = [state] if state else TASK_OPEN
-            task_ids = [task.task_id for one in states for task in found(queue, wanted | {"state": one})]
+            states = [wanted.state] if wanted.state else TASK_OPEN
+            task_ids = [task.task_id for one in states for task in found(queue, replace(wanted, state=one))]
             if not confirmed(f"{counted(task_ids, 'task')} open.", yes=yes, dry_run=dry_run):
                 return
 

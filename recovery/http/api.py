@@ -32,6 +32,7 @@ from recovery.http.requests import (
     wait_seconds,
 )
 from recovery.http.service import Service, actor, check_may_send, checked_visible, remember, visible_part
+from recovery.model.filters import TaskFilter
 from recovery.model.messages import Access, AuthContext, Claim, Task
 from recovery.model.states import TASK_ENDED
 from recovery.model.validation import BATCH_MAX, checked_int, checked_names, checked_text
@@ -148,10 +149,7 @@ class Api:
     async def list_tasks(self, request: Request, access: Access) -> Response:
         """List the principal's own tasks, or all for an operator."""
         query = request.query_params
-        wanted: dict[str, Any] = {
-            name: query[name] for name in ("state", "queue", "message_id", "root", "sender") if name in query
-        }
-        wanted |= {name: number_of(query[name], name) for name in ("since", "until") if name in query}
+        wanted = TaskFilter.from_texts(query, number_of).arguments()
         wanted["newest"] = flag_of(request, "newest", default=True)
         text = query.get("limit", "100")
         limit = checked_int(int(text) if re.fullmatch("[0-9]{1,9}", text) else -1, "limit", 1, PAGE_MAX)

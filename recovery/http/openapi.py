@@ -7,29 +7,25 @@ from types import UnionType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
 from recovery.http.requests import WAIT_SECONDS_MAX
+from recovery.model import options
+from recovery.model.fields import TEXT_KEY
+from recovery.model.filters import CRITERIA
 from recovery.model.messages import Access, Claim, QueueStatus, Task
 from recovery.model.states import TASK_STATES
-from recovery.model.validation import BATCH_MAX, KEY_BYTES_MAX
+from recovery.model.validation import BATCH_MAX
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
-from recovery.repositories.inbox import ATTEMPTS_MAX, EXPIRES_IN_MAX, PRIORITY_MAX
 
 TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 TEXT: Final = {"type": "string"}
-KEY: Final = TEXT | {"minLength": 1, "maxLength": KEY_BYTES_MAX, "pattern": r"^[^\u0000-\u001f\u007f-\u009f]+$"}
+KEY: Final = TEXT_KEY.schema
 """The name of something, or its id."""
 NUMBER: Final = {"type": "number"}
 BOOLEAN: Final = {"type": "boolean"}
 INTEGER: Final = {"type": "integer"}
-SECONDS: Final[dict[str, Any]] = NUMBER | {"minimum": 0, "maximum": EXPIRES_IN_MAX}
 PAYLOAD: Final = {"type": "object", "description": "What the worker gets."}
 OPTIONS: Final[dict[str, dict[str, Any]]] = {
-    "priority": {"type": "integer", "minimum": 0, "maximum": PRIORITY_MAX, "description": "Higher ones come first."},
-    "max_attempts": {"type": "integer", "minimum": 1, "maximum": ATTEMPTS_MAX, "description": "By default, 3."},
-    "delay": SECONDS | {"description": "After how many seconds it can be claimed."},
-    "run_at": NUMBER | {"description": "Instead, when it can be claimed, in seconds since the epoch."},
-    "expires_in": SECONDS | {"description": "After how many seconds more it expires. By default, after a week."},
-    "deadline": NUMBER | {"description": "Instead, when it expires, in seconds since the epoch."},
+    **{name: spec.rule.schema | {"description": spec.description} for name, spec in options.OPTIONS.items()},
     "reply_to": {"type": ["string", "null"], "description": "null: nobody gets a reply, and you ask for the result."},
 }
 PROBLEMS: Final = {
@@ -204,13 +200,7 @@ def paths() -> dict[str, Any]:
     wait_schema = NUMBER | {"minimum": 0, "maximum": WAIT_SECONDS_MAX}
     wait = parameter("wait", "For how many seconds to wait, if there is nothing yet.", wait_schema)
     filters = (
-        parameter("state", schema={"enum": list(TASK_STATES)}),
-        parameter("queue"),
-        parameter("sender", "For operators, who see the tasks of all."),
-        parameter("message_id", "A part of the message id."),
-        parameter("root", "A task: then its whole chain is listed."),
-        parameter("since", "The earliest time of receipt, in seconds since the epoch.", NUMBER),
-        parameter("until", "The latest one.", NUMBER),
+        *(parameter(name, spec.description, spec.rule.schema) for name, spec in CRITERIA.items()),
         parameter("newest", "false: the oldest first.", BOOLEAN),
         parameter("limit", LIMIT, {"type": "integer", "minimum": 1, "maximum": PAGE_MAX}),
         parameter("after", "The last task of the page before."),
@@ -223,7 +213,12 @@ def paths() -> dict[str, Any]:
                 {"202": ("It is stored.", sent), "200": ("It was stored before.", sent)},
                 one_or_list(ref("Message")),
             ),
-            "get": operation("List the tasks that you have sent.", {"200": ("A page.", tasks)}, None, filters),
+            "get": operation(
+                "List the tasks that you have sent. An operator sees those of all.",
+                {"200": ("A page.", tasks)},
+                None,
+                filters,
+            ),
         },
         "/tasks/{task}": {
             "get": operation(
@@ -253,7 +248,7 @@ def paths() -> dict[str, Any]:
             "post": operation(
                 "Run a task again that has failed, was cancelled or has expired.",
                 {"202": ("A new task.", stored), "200": ("It is open already.", stored)},
-                fields({}, why["properties"] | {"expires_in": SECONDS | OPTIONS["expires_in"]}),
+                fields({}, why["properties"] | {"expires_in": OPTIONS["expires_in"]}),
                 (task,),
             )
         },

@@ -26,8 +26,11 @@ from recovery.http.problems import NOT_FOUND, Problem, problem_of
 from recovery.http.requests import read_body
 from recovery.http.service import Service, actor, check_may_send, visible_part
 from recovery.model.canonical import reply_id
+from recovery.model.fields import TIME
+from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.messages import Access, QueueStatus
-from recovery.model.states import DEAD, FAILED, PENDING, TASK_ENDED, TASK_OPEN, TASK_STATES
+from recovery.model.options import describe_options
+from recovery.model.states import DEAD, FAILED, PENDING, TASK_ENDED, TASK_OPEN
 from recovery.operations.explain import LATELY_SECONDS, ago
 from recovery.operations.listing import children_by_parent, unworked
 
@@ -62,7 +65,7 @@ class Page:
             trim_blocks=True,
             lstrip_blocks=True,
         )
-        self._templates.filters |= {"ago": ago, "at": at}
+        self._templates.filters |= {"ago": ago, "at": at, "options": describe_options}
 
     def link(self, name: str) -> str:
         """Return a path that signs somebody in as an operator, once and within 10 minutes."""
@@ -105,7 +108,7 @@ class Page:
 
     def _render(self, name: str, request: Request, status: int = 200, **values: Any) -> Response:
         here = request.url.path + (f"?{request.url.query}" if request.url.query else "")
-        common = {"here": here, "form": form_token(request), "now": time.time(), "access": None, "states": TASK_STATES}
+        common = {"here": here, "form": form_token(request), "now": time.time(), "access": None}
         text = self._templates.get_template(f"{name}.html").render(common | values)
         return HTMLResponse(text, status, HEADERS)
 
@@ -133,17 +136,18 @@ class Page:
 
     async def list_tasks(self, request: Request, access: Access) -> Response:
         """List the tasks that somebody looks for."""
-        wanted = {name: request.query_params.get(name) or None for name in ("message_id", "state", "queue")}
+        wanted = {name: request.query_params.get(name) or None for name in CRITERIA}
         call, queue = self._service.call, self._service.queue
         after = request.query_params.get("after")
         last = await self._service.find_visible(after, access) if after else None
-        sender = None if access.operates else access.name
-        tasks = await call(queue.tasks, **wanted, sender=sender, limit=LISTED_MAX, after=last)
+        criteria = TaskFilter.from_texts(wanted).arguments()
+        may_see = access.operates or criteria.setdefault("sender", access.name) == access.name
+        tasks = await call(queue.tasks, **criteria, limit=LISTED_MAX, after=last) if may_see else []
         queues = await call(queue.queues, with_ended=False) if access.operates and wanted["queue"] else []
         paused = next((one.paused for one in queues if one.queue == wanted["queue"]), None)
         has_more = len(tasks) == LISTED_MAX
         values: dict[str, Any] = {"tasks": tasks, "wanted": wanted, "paused": paused, "has_more": has_more}
-        return self._render("tasks", request, access=access, **values)
+        return self._render("tasks", request, access=access, criteria=CRITERIA, time_rule=TIME, **values)
 
     async def task(self, request: Request, access: Access) -> Response:
         """Tell the story of a task, or do what a button says."""

@@ -16,7 +16,7 @@ from recovery.model.suggestions import suggested
 from recovery.operations.listing import list_queues, unworked
 from recovery.repositories import WorkerRepository
 from recovery.repositories.base import Repository
-from recovery.repositories.tasks import UNREADABLE, decoded
+from recovery.repositories.task_rows import UNREADABLE, decoded
 from recovery.storage.clock import NOW
 from recovery.storage.database import missing_columns
 from recovery.storage.schema import in_state

@@ -13,11 +13,12 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.messages import Reply, Task, Transition
+from recovery.model.options import describe_options
 from recovery.operations.listing import find_task
 from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK, Kind, kind_of
-from recovery.repositories.tasks import as_task
+from recovery.repositories.task_rows import as_task
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import is_running
 from recovery.storage.settings import Settings
@@ -195,7 +196,7 @@ def _resumed(claim: Any, attempts: Sequence[Any]) -> str | None:
 
 def _received(task: Task) -> str:
     retry = "" if task.retry_of is None else f", as a retry of task {task.retry_of[:12]}"
-    return f"message {task.message_id!r} from {task.sender!r}{retry}"
+    return ", ".join([f"message {task.message_id!r} from {task.sender!r}{retry}", *describe_options(task)])
 
 
 def _work(task: Task, now: float) -> str:

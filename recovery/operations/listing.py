@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from datetime import datetime
 from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, NotFound
+from recovery.errors import NotFound
 from recovery.model import states
 from recovery.model.canonical import OWN_ID_AT, RETRY_PREFIX
+from recovery.model.filters import TaskFilter
 from recovery.model.messages import QueueStatus, Task, WorkerStatus
-from recovery.model.validation import checked_int, checked_text, checked_time, is_text_key
+from recovery.model.validation import is_text_key
 from recovery.repositories import TaskRepository, WorkerRepository
-from recovery.repositories.tasks import as_task, stored_tasks
+from recovery.repositories.task_rows import as_task, stored_tasks
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import in_state, is_running
+from recovery.storage.schema import Tables, in_state, is_running
 from recovery.storage.settings import Settings
 
 PAGE_MAX: Final = 1_000
@@ -27,50 +27,14 @@ ID_CHARACTERS_MIN: Final = 8
 
 
 def list_tasks(
-    connection: sa.Connection,
-    settings: Settings,
-    *,
-    state: str | None,
-    queue: str | None,
-    sender: str | None,
-    root: str | None,
-    message_id: str | None,
-    since: float | datetime | None,
-    until: float | datetime | None,
-    newest: bool,
-    limit: int,
-    after: Task | None,
+    connection: sa.Connection, settings: Settings, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None
 ) -> list[Task]:
     """Return a page of tasks in order of receipt, the newest first unless `newest` is false.
 
     A task whose lease has expired waits for a worker: it is shown as pending.
     """
-    checked_int(limit, "limit", 1, PAGE_MAX)
-    if state is not None and state not in states.TASK_STATES:
-        raise InvalidEnvelope(f"state must be one of {', '.join(states.TASK_STATES)}.", field="state")
     tasks, inbox = settings.tables.tasks, settings.tables.inbox
-    conditions: list[sa.ColumnElement[bool]] = []
-    is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
-    if state == states.PENDING:
-        conditions.append(in_state(tasks, states.PENDING) | is_lost)
-    elif state is not None:
-        conditions.append(
-            in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
-        )
-    for column, value in ((tasks.c.queue, queue), (inbox.c.sender, sender)):
-        if value is not None:
-            conditions.append(column == checked_text(value, column.name))
-    if root is not None:
-        number = sa.select(inbox.c.number).where(inbox.c.task_id == checked_text(root, "root")).scalar_subquery()
-        conditions.append((inbox.c.root == number) | (inbox.c.number == number))
-    if message_id is not None:
-        is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
-        own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
-        conditions.append(own_id.contains(checked_text(message_id, "message_id"), autoescape=True))
-    if since is not None:
-        conditions.append(tasks.c.received_at >= checked_time(since, "since"))
-    if until is not None:
-        conditions.append(tasks.c.received_at < checked_time(until, "until"))
+    conditions = [_condition(settings.tables, name, value) for name, value in wanted.arguments().items()]
     if after is not None:
         last = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
         conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
@@ -78,6 +42,33 @@ def list_tasks(
     repository = TaskRepository(connection, settings)
     rows = repository.execute(stored_tasks(settings.tables).where(*conditions).order_by(order).limit(limit))
     return repository.with_retries([_listed(row) for row in rows])
+
+
+def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
+    """Return one criterion of a filter as SQL."""
+    tasks, inbox = tables.tasks, tables.inbox
+    condition: sa.ColumnElement[bool]
+    match name:
+        case "state" if value in states.TASK_OPEN:
+            is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
+            is_stored = in_state(tasks, value)
+            condition = is_stored | is_lost if value == states.PENDING else is_stored & sa.not_(is_lost)
+        case "state":
+            condition = in_state(tasks, value)
+        case "root":
+            number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
+            condition = (inbox.c.root == number) | (inbox.c.number == number)
+        case "message_id":
+            is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
+            own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
+            condition = sa.func.replace(own_id, value, "") != own_id  # LIKE would ignore case on SQLite.
+        case "since":
+            condition = tasks.c.received_at >= value
+        case "until":
+            condition = tasks.c.received_at < value
+        case _:
+            condition = (tasks if name in tasks.c else inbox).c[name] == value
+    return condition
 
 
 def _listed(row: Any) -> Task:

@@ -15,6 +15,7 @@ from urllib.parse import parse_qs, urlencode
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized, WrongState
+from recovery.model.filters import TaskFilter
 from recovery.model.messages import (
     DEFAULT_QUEUES,
     Ack,
@@ -27,16 +28,13 @@ from recovery.model.messages import (
 )
 from recovery.model.states import TASK_ENDED
 from recovery.model.validation import (
-    checked_int,
     checked_names,
     checked_seconds,
     checked_text,
-    checked_time,
     is_text_key,
     safe_text,
 )
 from recovery.operations.explain import Explanation
-from recovery.operations.listing import PAGE_MAX
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.methods.base import limited
 from recovery.queue.waking import Wake, Watches, Watching
@@ -190,13 +188,8 @@ class RemoteQueue(Queue):
         except NotFound:
             return None
 
-    def _list(self, wanted: dict[str, Any]) -> list[Task]:
-        limit = checked_int(wanted.pop("limit"), "limit", 1, PAGE_MAX)
-        after, newest = wanted.pop("after"), wanted.pop("newest")
-        query = {name: value for name, value in wanted.items() if value is not None}
-        for name, value in query.items():
-            query[name] = (checked_time if name in ("since", "until") else checked_text)(value, name)
-        query["newest"] = str(newest is not False).lower()
+    def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
+        query = wanted.arguments() | {"newest": str(newest).lower()}
         tasks: list[Task] = []
         while len(tasks) < limit:
             last = tasks[-1] if tasks else after
@@ -294,8 +287,7 @@ def _message_body(message: NewMessage) -> dict[str, Any]:
 
 def _following_body(message: NewMessage) -> dict[str, Any]:
     """Return a message that follows from a task, as the service takes it."""
-    names = ("max_attempts", "priority", "delay" if message.run_at is None else "run_at")
-    body = {name: getattr(message, name) for name in (*names, "expires_in" if message.deadline is None else "deadline")}
+    body = message.changed_options()  # An older service takes whatever uses no newer option.
     if not message.inherits_recipient:
         body["reply_to"] = message.reply_to
     return {"to": message.queue, "payload": json.loads(message.payload), **body}

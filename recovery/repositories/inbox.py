@@ -16,7 +16,10 @@ from recovery.model import states
 from recovery.model.canonical import canonical_json, fingerprint, retry_id, retry_message_id
 from recovery.model.canonical import task_id as make_task_id
 from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message
-from recovery.model.validation import checked_int, checked_seconds, checked_text, checked_time, encoded_json
+from recovery.model.options import EXPIRES_IN as EXPIRES_IN
+from recovery.model.options import EXPIRES_IN_MAX as EXPIRES_IN_MAX
+from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
+from recovery.model.validation import checked_int, checked_text, encoded_json
 from recovery.repositories.base import Repository
 from recovery.repositories.outbox import OutboxRepository
 from recovery.storage import topics
@@ -27,15 +30,11 @@ from recovery.storage.settings import Settings
 STORED: Final = "stored"
 THEN_MAX: Final = 100
 THEN_PREFIX: Final = "recovery:then:"
-EXPIRES_IN: Final = 604_800.0
-EXPIRES_IN_MAX: Final = 31_622_400.0
-ATTEMPTS_MAX: Final = 10
 HOPS_MAX: Final = 2**31 - 1
-PRIORITY_MAX: Final = 9
 
 
 @dataclass(slots=True, eq=False)
-class NewMessage:
+class NewMessage(Options):
     """An envelope that was checked and encoded."""
 
     task_id: str
@@ -43,14 +42,8 @@ class NewMessage:
     message_id: str
     payload: str = field(repr=False)
     hops: int
-    max_attempts: int
     queue: str
-    priority: int
     reply_to: str | None
-    deadline: float | None = None
-    expires_in: float = EXPIRES_IN
-    delay: float = 0.0
-    run_at: float | None = None
     parent: Any = field(default=None, repr=False)
     """The row of the task from which this message was sent, or that it retries."""
     is_retry: bool = False
@@ -86,7 +79,7 @@ class InboxRepository(Repository):
 
     def _insert(self, messages: Sequence[NewMessage]) -> dict[str, int]:
         """Insert the messages that are not stored yet, with their tasks. Return their numbers by task id."""
-        names = ("task_id", "sender", "message_id", "fingerprint", "payload", "hops")
+        names = ("task_id", "sender", "message_id", "fingerprint", "payload", "hops", *_options_in(self.tables.inbox))
         values = [{name: getattr(message, name) for name in names} | message.place() for message in messages]
         insert = _insert_new(self.tables.inbox, self.backend.insert_new)
         rows = self.backend.insert(self.connection, insert, values).all()
@@ -117,8 +110,7 @@ class InboxRepository(Repository):
                 {
                     "number": number,
                     "queue": message.queue,
-                    "priority": message.priority,
-                    "max_attempts": message.max_attempts,
+                    **{name: getattr(message, name) for name in _options_in(self.tables.tasks)},
                     "received_at": now,
                     "deadline": deadline,
                     "reply_to": message.reply_to,
@@ -157,6 +149,12 @@ class InboxRepository(Repository):
             if message.task_id not in fingerprints:
                 raise StatementFailed("A message was deleted while it was received again. Send it once more.")
             _check_same(fingerprints[message.task_id], message)
+
+
+@cache
+def _options_in(table: sa.Table) -> tuple[str, ...]:
+    """Return the options of a message that this table stores."""
+    return tuple(name for name in STORED_OPTIONS if name in table.c)
 
 
 @cache
@@ -205,11 +203,9 @@ def _encoded(envelope: Envelope, settings: Settings) -> NewMessage:
         message_id=message_id,
         payload=encoded_json(envelope.payload, "payload", settings.json_bytes_max),
         hops=checked_int(envelope.hops, "hops", 0, HOPS_MAX),
-        max_attempts=checked_int(envelope.max_attempts, "max_attempts", 1, ATTEMPTS_MAX),
         queue=checked_text(envelope.queue, "queue"),
-        priority=checked_int(envelope.priority, "priority", 0, PRIORITY_MAX),
         reply_to=_recipient(envelope),
-        **_checked_times(envelope),
+        **checked_options(envelope),
     )
     message.fingerprint = fingerprint(message.payload, _identity(message))
     return message
@@ -248,34 +244,12 @@ def _recipient(envelope: Envelope) -> str | None:
     return None if envelope.reply_to is None else checked_text(envelope.reply_to, "reply_to")
 
 
-def _checked_times(envelope: Envelope) -> dict[str, Any]:
-    """Return the times that an envelope has. Of a pair, it may have only one."""
-    for one, other in (("deadline", "expires_in"), ("run_at", "delay")):
-        if getattr(envelope, one) is not None and getattr(envelope, other) is not None:
-            raise InvalidEnvelope(f"Give {one} or {other}, not both.", field=one)
-    times = {}
-    for name in ("deadline", "run_at"):
-        if getattr(envelope, name) is not None:
-            times[name] = checked_time(getattr(envelope, name), name)
-    for name, low in (("expires_in", 0.001), ("delay", 0.0)):
-        if getattr(envelope, name) is not None:
-            times[name] = checked_seconds(getattr(envelope, name), name, low, EXPIRES_IN_MAX)
-    return times
-
-
 def _identity(message: NewMessage) -> dict[str, object]:
     """The fields of the fingerprint (clause 2.11). Those with a default are in it only if they differ from that."""
     always = ("sender", "message_id", "hops", "max_attempts")
     identity = {"kind": "task"} | {name: getattr(message, name) for name in always}
-    defaults = {
-        "queue": DEFAULT_QUEUE,
-        "priority": 0,
-        "reply_to": message.sender,
-        "deadline": None,
-        "expires_in": EXPIRES_IN,
-        "delay": 0.0,
-        "run_at": None,
-    }
+    identity |= {name: value for name, value in message.changed_options().items() if OPTIONS[name].is_content}
+    defaults = {"queue": DEFAULT_QUEUE, "reply_to": message.sender}
     return identity | {name: getattr(message, name) for name in defaults if getattr(message, name) != defaults[name]}
 
 
@@ -287,13 +261,12 @@ def retried(row: Any, expires_in: float) -> NewMessage:
         message_id=retry_message_id(row.task_id, row.message_id),
         payload=row.payload,
         hops=row.hops,
-        max_attempts=row.max_attempts,
         queue=row.queue,
-        priority=row.priority,
         reply_to=row.reply_to,
         expires_in=expires_in,
         parent=row,
         is_retry=True,
+        **{name: getattr(row, name) for name in STORED_OPTIONS},
     )
     message.fingerprint = fingerprint(message.payload, _identity(message))
     return message

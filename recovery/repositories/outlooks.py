@@ -9,8 +9,8 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.inbox import PRIORITY_MAX
 from recovery.repositories.tasks import TaskRepository
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state

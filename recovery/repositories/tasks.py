@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import cache
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, NotFound, RecoveryError, Unauthorized
 from recovery.model import states
-from recovery.model.canonical import canonical_json, own_message_id, retried_task_id, retry_id
+from recovery.model.canonical import canonical_json, retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Ack, Actor, AuthContext, Claim, Task, Verdict
 from recovery.model.validation import (
     BATCH_MAX,
@@ -31,11 +29,11 @@ from recovery.repositories.inbox import (
     make_child,
 )
 from recovery.repositories.journal import CANCEL, TASK, JournalRepository, Kind
-from recovery.repositories.leases import LeaseRepository, claimable_rows, fenced
+from recovery.repositories.leases import LeaseRepository, fenced
 from recovery.repositories.outbox import OutboxRepository
 from recovery.repositories.retries import lock_latest, retry_tasks
-from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables, in_state
+from recovery.repositories.task_rows import UNREADABLE, as_claim, as_task, claimable_tasks, decoded, stored_tasks
+from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
 
 CHECKPOINT_BYTES_MAX: Final = 65_536
@@ -53,7 +51,7 @@ class TaskRepository(LeaseRepository):
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
         super().__init__(connection, settings)
         self.table = self.tables.tasks
-        self.claimable = _claimable(self.tables)
+        self.claimable = claimable_tasks(self.tables)
 
     def is_late(self, row: Any) -> bool:
         return bool(row.state in states.TASK_OPEN and row.deadline <= row.now)
@@ -72,7 +70,7 @@ class TaskRepository(LeaseRepository):
             rows = [row for row in rows if payloads[row.number] is not UNREADABLE]
             if rows:
                 until = self.claim_rows(rows, owner, self.settings.lease_seconds, resumes=0)
-                return [_claim(row, owner, until, payloads[row.number]) for row in rows]
+                return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
         return []
 
     def renew(self, claim: Claim) -> Claim:
@@ -132,17 +130,21 @@ class TaskRepository(LeaseRepository):
             then = [make_child(message, parent) for message in then]
         if refusal is None:
             InboxRepository(self.connection, self.settings).receive(then)
-        elif row is None or not self._has_sent(row, then):
+            self._end(states.DONE, [(row, result)])
+        elif not self._is_finished(row, claim, result, then):
             return Verdict(claim.task_id, None, fenced(claim, refusal, row))
-        return self.finish_batch([(claim, result)])[0]
+        return Verdict(claim.task_id, states.DONE)
 
-    def _has_sent(self, row: Any, then: Sequence[NewMessage]) -> bool:
+    def _has_sent(self, parent: Any, then: Sequence[NewMessage]) -> bool:
         """Whether exactly these messages were sent at the end of a task."""
-        inbox = self.tables.inbox
-        sent = sa.select(inbox.c.fingerprint).where(
-            inbox.c.root.is_not(None), inbox.c.parent == row.number, inbox.c.message_id.startswith(THEN_PREFIX)
+        inbox, tasks = self.tables.inbox, self.tables.tasks
+        children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(
+            inbox.c.root == (parent.root or parent.number),
+            inbox.c.parent == parent.number,
+            tasks.c.number == inbox.c.number,
         )
-        return sorted(self.execute(sent).scalars()) == sorted(one.fingerprint for one in then)
+        sent = {tuple(child) for child in self.execute(children) if child.message_id.startswith(THEN_PREFIX)}
+        return sent == {(message.message_id, message.fingerprint, message.reply_to) for message in then}
 
     def finish_batch(self, items: Sequence[tuple[Claim, str] | Verdict]) -> list[Verdict]:
         """End tasks as done. An item is a claim and its result as canonical JSON, or already a verdict."""
@@ -167,14 +169,12 @@ class TaskRepository(LeaseRepository):
         self._end(states.DONE, list(done.values()))
         return verdicts
 
-    def _is_finished(self, row: Any, claim: Claim, result: str) -> bool:
-        """Whether this claim has already ended the task with this result (clause 5.2)."""
+    def _is_finished(self, row: Any, claim: Claim, result: str, then: Sequence[NewMessage] = ()) -> bool:
+        """Whether this claim has already ended the task with this result and these messages (clauses 5.2, 5.3)."""
         if row is None or (row.state, row.fence, row.owner) != (states.DONE, claim.fence, claim.owner):
             return False
-        outbox = self.tables.outbox
-        return bool(
-            self.connection.execute(sa.select(outbox.c.result).where(outbox.c.number == row.number)).scalar() == result
-        )
+        stored = self.stored(claim.task_id)
+        return stored.result == result and self._has_sent(stored, then)
 
     def fail(self, claim: Claim, reason: object, *, retryable: bool = True) -> str:
         """End an attempt that failed. Return the new state."""
@@ -315,68 +315,6 @@ def checked_checkpoint(claim: Claim, data: Any) -> str:
 def checked_finish(claim: Claim, result: Any, bytes_max: int) -> tuple[Claim, str]:
     """Check the arguments of `finish`, and encode the result."""
     return checked_claim(claim), encoded_json(result, "result", bytes_max)
-
-
-@cache
-def _claimable(tables: Tables) -> sa.Select[Any]:
-    """Lock the tasks of the queue `:queue` that come first, with their messages."""
-    tasks, inbox = tables.tasks, tables.inbox
-    order = (tasks.c.priority.desc(), tasks.c.available_at)
-    queue = sa.bindparam("queue", type_=sa.Text)
-    is_paused = sa.exists(sa.select(tables.pauses.c.queue).where(tables.pauses.c.queue == queue).correlate(None))
-    rows = claimable_rows(
-        tasks, states.TASK_OPEN, order, tasks.c.queue == queue, tasks.c.deadline > NOW_ONCE, sa.not_(is_paused)
-    )
-    names = ("number", "queue", "priority", "available_at", "deadline", "reply_to", "fence", "attempts")
-    checkpoints = tables.checkpoints
-    message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, inbox.c.payload, checkpoints.c.data)
-    claimed = sa.select(*(rows.c[name] for name in names), *message, NOW.label("now"))
-    claimed = claimed.join_from(rows, inbox, inbox.c.number == rows.c.number)
-    return claimed.outerjoin(checkpoints, checkpoints.c.number == rows.c.number)
-
-
-def _claim(row: Any, owner: str, lease_until: float, payload: Any) -> Claim:
-    """Return the claim on a row that was just claimed."""
-    checkpoint = None if row.data is None else json.loads(row.data)
-    message = (row.sender, own_message_id(row.message_id), row.queue, checkpoint)
-    return Claim(row.task_id, owner, row.fence + 1, row.attempts + 1, payload, lease_until, row.deadline, *message)
-
-
-@cache
-def stored_tasks(tables: Tables) -> sa.Select[Any]:
-    """Select tasks with their messages and results."""
-    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
-    of_message = [column for column in inbox.c if column.name != "number"]
-    chain = [
-        sa.select(other.c.task_id).where(other.c.number == inbox.c[name]).scalar_subquery().label(f"{name}_id")
-        for name, other in ((name, inbox.alias(name)) for name in ("parent", "root"))
-    ]
-    stored = sa.select(*tasks.c, *of_message, *chain, outbox.c.result, NOW.label("now"))
-    stored = stored.join_from(inbox, tasks, tasks.c.number == inbox.c.number)
-    return stored.outerjoin(outbox, outbox.c.number == inbox.c.number)
-
-
-UNREADABLE: Final[Any] = object()
-
-
-def decoded(payload: str) -> Any:
-    """Decode a stored payload. Return UNREADABLE if somebody has damaged it."""
-    try:
-        return json.loads(payload)
-    except (TypeError, ValueError, RecursionError):
-        return UNREADABLE
-
-
-def as_task(row: Any) -> Task:
-    """Return the record of a row of `TaskRepository.stored`. A payload that cannot be read is left out."""
-    result = None if row.result is None else json.loads(row.result)
-    is_done = row.state == states.DONE
-    values = {name: getattr(row, name) for name in Task.__slots__ if name in row._fields}
-    payload = decoded(row.payload)
-    values |= {"payload": None if payload is UNREADABLE else payload, "result": result if is_done else None}
-    values |= {"message_id": own_message_id(row.message_id), "retry_of": retried_task_id(row.message_id)}
-    values |= {"parent": row.parent_id, "root": row.root_id}
-    return Task(**values, reason=None if is_done else result)
 
 
 def checked_claim(claim: object) -> Claim:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Any
 
+from recovery.errors import InvalidEnvelope
+from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.messages import DEFAULT_QUEUES, QueueStatus, Task, WorkerStatus
+from recovery.model.validation import checked_int
 from recovery.operations.doctor import Finding, examine
 from recovery.operations.explain import Counts, Explanation, count, explain
-from recovery.operations.listing import list_queues, list_tasks
+from recovery.operations.listing import PAGE_MAX, list_queues, list_tasks
 from recovery.queue.methods.base import MethodsBase
 
 
@@ -39,22 +41,16 @@ class Reading(MethodsBase):
         `root` is the id of a task: then its whole chain is listed. `message_id` is a part of the sender's id. `since`
         and `until` are times of receipt. For the next page, set `after` to the last task of this one.
         """
-        wanted: dict[str, Any] = {
-            "state": state,
-            "queue": queue,
-            "sender": sender,
-            "root": root,
-            "message_id": message_id,
-            "since": since,
-            "until": until,
-            "newest": newest,
-            "limit": limit,
-            "after": after,
-        }
-        return self._list(wanted)
+        arguments = locals()
+        wanted = TaskFilter(**{name: arguments[name] for name in CRITERIA})
+        if after is not None and not hasattr(after, "task_id"):
+            raise InvalidEnvelope("after must be the last Task of the page before.", field="after")
+        return self._list(wanted, newest=bool(newest), limit=checked_int(limit, "limit", 1, PAGE_MAX), after=after)
 
-    def _list(self, wanted: dict[str, Any]) -> list[Task]:
-        return self._runner.read(lambda connection: list_tasks(connection, self.settings, **wanted))
+    def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
+        return self._runner.read(
+            lambda connection: list_tasks(connection, self.settings, wanted, newest=newest, limit=limit, after=after)
+        )
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is pending or running."""

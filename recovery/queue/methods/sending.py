@@ -9,6 +9,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from recovery.model.messages import SENDER, Ack, AuthContext, Claim, Envelope, ReplyTo
+from recovery.model.options import OPTIONS
 from recovery.queue.methods.base import MethodsBase, limited
 from recovery.repositories import InboxRepository
 from recovery.repositories.inbox import NewMessage, checked_message, own_message
@@ -39,16 +40,8 @@ class Sending(MethodsBase):
         other arguments. Raises InvalidEnvelope, PayloadCollision, Fenced if the parent's claim is not valid any more,
         or Misconfigured if the queue was opened without a principal.
         """
-        fields: dict[str, Any] = {
-            "message_id": message_id,
-            "deadline": deadline,
-            "expires_in": expires_in,
-            "delay": delay,
-            "run_at": run_at,
-            "priority": priority,
-            "max_attempts": max_attempts,
-            "reply_to": reply_to,
-        }
+        arguments = locals()
+        fields = {name: arguments[name] for name in ("message_id", "reply_to", *OPTIONS)}
         return self._receive_below(own_message(to, payload, self.settings, **fields), parent)
 
     def receive(self, envelope: Envelope, auth: AuthContext, *, parent: Claim | None = None) -> Ack:

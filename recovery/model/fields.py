@@ -1,0 +1,68 @@
+"""How a field is declared once, with its rule and its help, for Python, the commands, the API and the page."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_seconds, checked_text, checked_time
+
+UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """Which values a field takes. `check(value, name)` returns the value or raises; `schema` is its JSON Schema."""
+
+    check: Callable[[object, str], Any]
+    schema: dict[str, Any]
+
+
+_KEY_LIMITS: Final[Mapping[str, Any]] = {"minLength": 1, "maxLength": KEY_BYTES_MAX}
+TEXT_KEY: Final = Rule(checked_text, {"type": "string", **_KEY_LIMITS, "pattern": r"^[^\u0000-\u001f\u007f-\u009f]+$"})
+TIME: Final = Rule(checked_time, {"type": "number"})
+
+
+def integer(low: int, high: int) -> Rule:
+    """Return the rule for a whole number from `low` to `high`."""
+    return Rule(partial(checked_int, low=low, high=high), {"type": "integer", "minimum": low, "maximum": high})
+
+
+def seconds(low: float, high: float) -> Rule:
+    """Return the rule for a time span from `low` to `high` seconds."""
+    return Rule(partial(checked_seconds, low=low, high=high), {"type": "number", "minimum": low, "maximum": high})
+
+
+def one_of(choices: Sequence[str]) -> Rule:
+    """Return the rule for one of a few words."""
+
+    def check(value: object, name: str) -> object:
+        if value not in choices:
+            raise InvalidEnvelope(f"{name} must be one of {', '.join(choices)}.", field=name)
+        return value
+
+    return Rule(check, {"enum": list(choices)})
+
+
+def parse_span(text: str) -> float | None:
+    """Return the seconds of `30s`, `5m`, `2h`, `1d` or `1w`, or None for any other text."""
+    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhdw])", text)
+    return None if match is None else float(match[1]) * UNIT_SECONDS[match[2]]
+
+
+def parse_time(text: str, name: str) -> float:
+    """Return a past time as people write it: an age, ISO 8601 (local without a zone), or seconds since the epoch."""
+    if (age_seconds := parse_span(text)) is not None:
+        return time.time() - age_seconds
+    if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is an age that lacks its unit.
+        return float(text)
+    with suppress(ValueError, OverflowError, OSError):
+        return datetime.fromisoformat(text).timestamp()
+    raise InvalidEnvelope(f"Write {name} as an age like 30s, 5m, 2h, 1d or 1w, or like 2026-01-31T14:00.", field=name)

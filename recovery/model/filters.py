@@ -1,0 +1,66 @@
+"""Which tasks are listed: one filter for `Queue.tasks`, the commands, the API and the page.
+
+A new criterion is declared here and named in `Queue.tasks`. It is compared with the column of its name, unless
+`operations.listing` has another condition for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, fields
+from typing import Any, Final, Self
+
+from recovery.model.fields import TEXT_KEY, TIME, Rule, one_of, parse_time
+from recovery.model.states import TASK_STATES
+
+
+@dataclass(frozen=True, slots=True)
+class Criterion:
+    """What is known about one criterion. `label` is for the page, and `usage` for the commands."""
+
+    rule: Rule
+    label: str
+    usage: str
+    description: str
+
+
+def criterion(rule: Rule, label: str, usage: str, description: str) -> Any:
+    """Declare a field of `TaskFilter`."""
+    return field(default=None, metadata={"criterion": Criterion(rule, label, usage, description)})
+
+
+@dataclass(slots=True, kw_only=True)
+class TaskFilter:
+    """A task must meet every criterion that is not None. Raises InvalidEnvelope for a wrong value."""
+
+    message_id: str | None = criterion(
+        TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case matters."
+    )
+    queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks of this queue.")
+    state: str | None = criterion(one_of(TASK_STATES), "State", "--state STATE", "Only tasks in this state.")
+    sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks of this sender.")
+    root: str | None = criterion(TEXT_KEY, "Chain", "--root ID", "Only the chain whose first task has this full id.")
+    since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")
+    until: float | None = criterion(TIME, "Until", "--until TIME", "Only tasks received before this time.")
+
+    def __post_init__(self) -> None:
+        for name, value in self.arguments().items():
+            setattr(self, name, CRITERIA[name].rule.check(value, name))
+
+    @classmethod
+    def from_texts(cls, texts: Mapping[str, str | None], read_time: Callable[[str, str], float] = parse_time) -> Self:
+        """Read a filter from a query, a form or the options of a command. Other names are ignored."""
+        values: dict[str, Any] = {}
+        for name, spec in CRITERIA.items():
+            if (text := texts.get(name)) is not None:
+                values[name] = read_time(text, name) if spec.rule is TIME else text
+        return cls(**values)
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the criteria that are set, as arguments for `Queue.tasks`."""
+        return {name: value for name in CRITERIA if (value := getattr(self, name)) is not None}
+
+
+CRITERIA: Final[dict[str, Criterion]] = {
+    declared.name: declared.metadata["criterion"] for declared in fields(TaskFilter)
+}

@@ -1,0 +1,84 @@
+"""The options of a message. Checks, fingerprints, retries, the service and its client all read them from here.
+
+A new option is declared here, named in the classes of `messages` and in `Queue.send`, and gets a column of its name in
+the inbox or the tasks table.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, fields
+from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.fields import TIME, Rule, integer, seconds
+
+EXPIRES_IN: Final = 604_800.0
+EXPIRES_IN_MAX: Final = 31_622_400.0
+ATTEMPTS_MAX: Final = 10
+PRIORITY_MAX: Final = 9
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """What is known about one option."""
+
+    default: Any
+    rule: Rule
+    description: str
+    is_timing: bool = False
+    """Whether it says when the task runs. Such an option is not stored as it is, and a retry does not keep it."""
+    is_content: bool = True
+    """Whether it is in the fingerprint, so that another value under the same message id is refused."""
+    is_shown: bool = True
+    """Whether `recovery show` and the page name it, unless it has its default."""
+
+
+def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
+    """Declare a field of `Options`."""
+    return field(default=default, metadata={"option": Option(default, rule, description, **flags)})
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Options:
+    """The options of a message, after they were checked."""
+
+    priority: int = option(0, integer(0, PRIORITY_MAX), "Higher ones come first.")
+    max_attempts: int = option(3, integer(1, ATTEMPTS_MAX), "By default, 3.", is_shown=False)
+    delay: float = option(
+        0.0, seconds(0.0, EXPIRES_IN_MAX), "After how many seconds it can be claimed.", is_timing=True
+    )
+    run_at: float | None = option(None, TIME, "Instead, when it can be claimed.", is_timing=True)
+    expires_in: float = option(
+        EXPIRES_IN,
+        seconds(0.001, EXPIRES_IN_MAX),
+        "After how many seconds more it expires. By default, after a week.",
+        is_timing=True,
+    )
+    deadline: float | None = option(None, TIME, "Instead, when it expires.", is_timing=True)
+
+    def changed_options(self) -> dict[str, Any]:
+        """Return the options that differ from their defaults."""
+        return {name: value for name, spec in OPTIONS.items() if (value := getattr(self, name)) != spec.default}
+
+
+OPTIONS: Final[dict[str, Option]] = {declared.name: declared.metadata["option"] for declared in fields(Options)}
+STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if not spec.is_timing)
+
+
+def checked_options(envelope: object) -> dict[str, Any]:
+    """Return the options that an envelope has. Raises InvalidEnvelope."""
+    for name, other in (("deadline", "expires_in"), ("run_at", "delay")):
+        if getattr(envelope, name) is not None and getattr(envelope, other) is not None:
+            raise InvalidEnvelope(f"Give {name} or {other}, not both.", field=name)
+    options = {}
+    for name, spec in OPTIONS.items():
+        value = getattr(envelope, name)
+        if value is not None or not (spec.is_timing or spec.default is None):
+            options[name] = spec.rule.check(value, name)
+    return options
+
+
+def describe_options(task: object) -> list[str]:
+    """Return what is special about a task in words, such as `priority 3`."""
+    values = {name: getattr(task, name) for name in STORED_OPTIONS if OPTIONS[name].is_shown}
+    return [f"{name.replace('_', ' ')} {value!r}" for name, value in values.items() if value != OPTIONS[name].default]

@@ -1,0 +1,85 @@
+"""The queries that read tasks with their messages, and how their rows become a `Claim` or a `Task`."""
+
+from __future__ import annotations
+
+import json
+from functools import cache
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.model.canonical import own_message_id, retried_task_id
+from recovery.model.messages import Claim, Task
+from recovery.model.options import STORED_OPTIONS
+from recovery.repositories.leases import claimable_rows
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables
+
+CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.__slots__)
+
+
+@cache
+def claimable_tasks(tables: Tables) -> sa.Select[Any]:
+    """Lock the tasks of the queue `:queue` that come first, with their messages."""
+    tasks, inbox = tables.tasks, tables.inbox
+    order = (tasks.c.priority.desc(), tasks.c.available_at)
+    queue = sa.bindparam("queue", type_=sa.Text)
+    is_paused = sa.exists(sa.select(tables.pauses.c.queue).where(tables.pauses.c.queue == queue).correlate(None))
+    rows = claimable_rows(
+        tasks, states.TASK_OPEN, order, tasks.c.queue == queue, tasks.c.deadline > NOW_ONCE, sa.not_(is_paused)
+    )
+    names = ("number", "queue", "priority", "available_at", "deadline", "reply_to", "fence", "attempts")
+    checkpoints = tables.checkpoints
+    message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, inbox.c.payload, checkpoints.c.data)
+    options = [(inbox if name in inbox.c else rows).c[name] for name in CLAIMED_OPTIONS if name not in names]
+    claimed = sa.select(*(rows.c[name] for name in names), *message, *options, NOW.label("now"))
+    claimed = claimed.join_from(rows, inbox, inbox.c.number == rows.c.number)
+    return claimed.outerjoin(checkpoints, checkpoints.c.number == rows.c.number)
+
+
+def as_claim(row: Any, owner: str, lease_until: float, payload: Any) -> Claim:
+    """Return the claim on a row that was just claimed."""
+    checkpoint = None if row.data is None else json.loads(row.data)
+    message = (row.sender, own_message_id(row.message_id), row.queue, checkpoint)
+    options = {name: getattr(row, name) for name in CLAIMED_OPTIONS}
+    return Claim(
+        row.task_id, owner, row.fence + 1, row.attempts + 1, payload, lease_until, row.deadline, *message, **options
+    )
+
+
+@cache
+def stored_tasks(tables: Tables) -> sa.Select[Any]:
+    """Select tasks with their messages and results."""
+    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
+    of_message = [column for column in inbox.c if column.name != "number"]
+    chain = [
+        sa.select(other.c.task_id).where(other.c.number == inbox.c[name]).scalar_subquery().label(f"{name}_id")
+        for name, other in ((name, inbox.alias(name)) for name in ("parent", "root"))
+    ]
+    stored = sa.select(*tasks.c, *of_message, *chain, outbox.c.result, NOW.label("now"))
+    stored = stored.join_from(inbox, tasks, tasks.c.number == inbox.c.number)
+    return stored.outerjoin(outbox, outbox.c.number == inbox.c.number)
+
+
+UNREADABLE: Final[Any] = object()
+
+
+def decoded(payload: str) -> Any:
+    """Decode a stored payload. Return UNREADABLE if somebody has damaged it."""
+    try:
+        return json.loads(payload)
+    except (TypeError, ValueError, RecursionError):
+        return UNREADABLE
+
+
+def as_task(row: Any) -> Task:
+    """Return the record of a row of `TaskRepository.stored`. A payload that cannot be read is left out."""
+    result = None if row.result is None else json.loads(row.result)
+    is_done = row.state == states.DONE
+    values = {name: getattr(row, name) for name in Task.__slots__ if name in row._fields}
+    payload = decoded(row.payload)
+    values |= {"payload": None if payload is UNREADABLE else payload, "result": result if is_done else None}
+    values |= {"message_id": own_message_id(row.message_id), "retry_of": retried_task_id(row.message_id)}
+    values |= {"parent": row.parent_id, "root": row.root_id}
+    return Task(**values, reason=None if is_done else result)
