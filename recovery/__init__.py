@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from recovery.compat import paths as _paths
+from recovery.compat.methods import Settlement
 from recovery.errors import (
     BatchFailed,
     Busy,
@@ -11,6 +12,7 @@ from recovery.errors import (
     InvalidEnvelope,
     Misconfigured,
     NotFound,
+    Overloaded,
     PayloadCollision,
     ReadOnly,
     RecoveryError,
@@ -46,6 +48,13 @@ from recovery.operations.maintenance import restore
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, AsyncReceiver
 from recovery.queue.receiver import Receiver
+from recovery.queue.repositories import (
+    InboxRepository,
+    JournalRepository,
+    OutboxRepository,
+    ReceiptRepository,
+    TaskRepository,
+)
 from recovery.storage.backends import open_async_engine, open_engine, prepare_engine
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
@@ -71,24 +80,31 @@ __all__ = [
     "Explanation",
     "Fenced",
     "Finding",
+    "InboxRepository",
     "InvalidEnvelope",
+    "JournalRepository",
     "ManualClock",
     "Message",
     "Misconfigured",
     "NotFound",
+    "OutboxRepository",
+    "Overloaded",
     "PayloadCollision",
     "Queue",
     "QueueStatus",
     "ReadOnly",
     "Receipt",
+    "ReceiptRepository",
     "Receiver",
     "Reconciled",
     "RecoveryError",
     "Reply",
     "SchemaMismatch",
     "Settings",
+    "Settlement",
     "StatementFailed",
     "Task",
+    "TaskRepository",
     "Transition",
     "Unauthorized",
     "Unavailable",

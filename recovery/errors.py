@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from recovery.compat.deprecation import warn
+
 if TYPE_CHECKING:
     from recovery.model.messages import Ack
 
@@ -74,6 +76,11 @@ class Fenced(RecoveryError):
         self.identity = identity
         self.fence = fence
         self.reason = reason
+
+    @property
+    def why(self) -> str:
+        warn("Fenced.why", "Use Fenced.reason.")
+        return self.reason
 
 
 class NotFound(RecoveryError):
@@ -143,3 +150,9 @@ class Misconfigured(RecoveryError, ValueError):
 
 class StatementFailed(RecoveryError):
     """The database refused a statement, for example because of a trigger. Nothing was changed."""
+
+
+class Overloaded(RecoveryError):
+    """Deprecated: nothing raises this. A database that has too much to do raises Busy."""
+
+    retryable = True

@@ -13,7 +13,9 @@ from typing import Final
 
 MOVED: Final = {
     "recovery.async_queue": "recovery.queue.async_queue",
+    "recovery.async_receiver": "recovery.queue.async_queue",
     "recovery.attempt": "recovery.worker.attempt",
+    "recovery.backend": "recovery.storage.backends",
     "recovery.backends": "recovery.storage.backends",
     "recovery.canonical": "recovery.model.canonical",
     "recovery.cli.benching": "recovery.cli.bench",
@@ -33,6 +35,7 @@ MOVED: Final = {
     "recovery.methods": "recovery.queue.methods",
     "recovery.metrics": "recovery.worker.metrics",
     "recovery.migrate": "recovery.storage.migrate",
+    "recovery.overview": "recovery.operations.explain",
     "recovery.processes": "recovery.worker.processes",
     "recovery.receiver": "recovery.queue.receiver",
     "recovery.schema": "recovery.storage.schema",

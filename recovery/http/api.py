@@ -7,7 +7,7 @@ import json
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import asdict, fields
+from dataclasses import asdict
 from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -15,6 +15,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from recovery.compat.fields import current_dict, current_fields
 from recovery.errors import RecoveryError
 from recovery.http.openapi import document
 from recovery.http.problems import UNKNOWN, Answer, Problem, problem_of
@@ -51,7 +52,7 @@ READ_MAX: Final = 25
 """How many tasks are read at once: each can have megabytes."""
 PAGE_BYTES_MAX: Final = 8 * 1024 * 1024
 """When a page has so many bytes, it ends."""
-TASK_FIELDS: Final = tuple(field.name for field in fields(Task) if field.name != "task_id")
+TASK_FIELDS: Final = tuple(name for name in current_fields(Task) if name != "task_id")
 
 
 class Api:
@@ -205,7 +206,7 @@ class Api:
         """Tell what has happened to a task, and what happens next."""
         task = await self._service.find_visible(request.path_params["task"], access)
         explanation = await self._call(self._service.queue.explain, task.task_id)
-        return Answer(asdict(explanation) | {"task": shown(task)})
+        return Answer(current_dict(explanation) | {"task": shown(task)})
 
     async def cancel(self, request: Request, access: Access) -> Response:
         """Cancel an open task."""

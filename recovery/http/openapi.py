@@ -6,6 +6,7 @@ from dataclasses import is_dataclass
 from types import UnionType
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
+from recovery.compat.fields import current_fields
 from recovery.http.requests import WAIT_SECONDS_MAX
 from recovery.model import options
 from recovery.model.fields import TEXT_KEY
@@ -93,7 +94,8 @@ USES: Final[dict[str, tuple[str, dict[str, Any]]]] = {
 def schema_of(kind: Any) -> dict[str, Any]:
     """Describe a type of Python as it stands in JSON."""
     if is_dataclass(kind):
-        return fields({name: schema_of(hint) | meaning(name) for name, hint in get_type_hints(kind).items()})
+        hints = get_type_hints(kind)
+        return fields({name: schema_of(hints[name]) | meaning(name) for name in current_fields(kind)})
     if get_origin(kind) is UnionType:
         schemas = [schema_of(each) for each in get_args(kind)]
         is_simple = all(schema.keys() == {"type"} for schema in schemas)

@@ -7,6 +7,8 @@ from datetime import datetime
 from enum import Enum
 from typing import Any, Final, Literal
 
+from recovery.compat.fields import former_field
+
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
 
@@ -184,6 +186,12 @@ class Task:
     retried_as: str | None = None
     parent: str | None = None
     root: str | None = None
+    principal: str = former_field()
+    last_owner: str | None = former_field()
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "principal", self.sender)
+        object.__setattr__(self, "last_owner", self.owner)
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +212,11 @@ class Reply:
     last_error: str | None = field(repr=False)
     created_at: float
     settled_at: float | None
+    max_attempts: int | None = former_field()
+    last_owner: str | None = former_field()
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "last_owner", self.owner)
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,6 +231,12 @@ class Transition:
     fence: int
     attempt: int
     reason: str | None = field(repr=False)
+    seq: int = former_field()
+    task_id: str = former_field()
+    why: str = former_field()
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "why", self.reason or "")
 
 
 @dataclass(frozen=True, slots=True)

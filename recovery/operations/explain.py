@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -64,6 +64,10 @@ class Explanation:
     task: Task
     reply: Reply | None
     timeline: tuple[Transition, ...]
+
+    def __post_init__(self) -> None:
+        numbered = (replace(change, seq=seq, task_id=self.task_id) for seq, change in enumerate(self.timeline, 1))
+        object.__setattr__(self, "timeline", tuple(numbered))
 
     def __str__(self) -> str:
         facts = {

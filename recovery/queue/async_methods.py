@@ -7,6 +7,8 @@ from functools import wraps
 from operator import methodcaller
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from recovery.compat.deprecation import warns_like
+from recovery.compat.methods import FormerQuiet
 from recovery.queue.methods import Methods
 
 P = ParamSpec("P")
@@ -30,10 +32,10 @@ def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Aw
         result: R = await self._with_sync(methodcaller(method.__name__, *args, **kwargs))
         return result
 
-    return call
+    return warns_like(method, call)
 
 
-class AsyncMethods(Awaiting):
+class AsyncMethods(Awaiting, FormerQuiet):
     """`Methods` for asyncio."""
 
     send = awaited(Methods.send)
@@ -73,3 +75,7 @@ class AsyncMethods(Awaiting):
     revoke_tokens = awaited(Methods.revoke_tokens)
     doctor = awaited(Methods.doctor)
     counts = awaited(Methods.counts)
+    finish_and_claim = awaited(Methods.finish_and_claim)
+    claim_reply_batch = awaited(Methods.claim_reply_batch)
+    settle_batch = awaited(Methods.settle_batch)
+    run = awaited(Methods.run)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import threading
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import AsyncIterable, Callable, Generator, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, ParamSpec, Self
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured
-from recovery.model.messages import Actor, Dispatched, Task
+from recovery.compat.sessions import HasAsyncSession
+from recovery.errors import BatchFailed, Misconfigured
+from recovery.model.messages import Ack, Actor, AuthContext, Dispatched, Envelope, Task
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
 from recovery.queue.joining import AsyncBind, AsyncJoined
@@ -131,12 +132,11 @@ class AsyncDatabase(Awaiting, Generic[D]):
         await self.close()
 
 
-class AsyncQueue(AsyncDatabase[Queue], AsyncMethods):
+class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     """`Queue` for asyncio. A function that you pass, such as the `report` of `purge`, is called in a thread."""
 
     _kind = Queue
 
-    receive_batch = awaited(Queue.receive_batch)
     reconcile = awaited(Queue.reconcile)
     purge = awaited(Queue.purge)
     backup = awaited(Queue.backup)
@@ -148,6 +148,20 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods):
         They are durable after your COMMIT. The driver is psycopg, asyncpg or aiosqlite.
         """
         return AsyncJoined(connection, self._opened_sync)
+
+    async def receive_batch(
+        self, envelopes: Iterable[Envelope] | AsyncIterable[Envelope], auth: AuthContext
+    ) -> list[Ack]:
+        """See `Queue.receive_batch`. The messages may come from an asynchronous iterator."""
+        if not isinstance(envelopes, AsyncIterable):
+            return await self._call((await self._opened_sync()).receive_batch, envelopes, auth)
+        acks: list[Ack] = []
+        try:
+            async for envelope in envelopes:
+                acks.append(await self.receive(envelope, auth))  # noqa: PERF401 - kept if a later message is refused
+        except Exception as error:
+            raise BatchFailed(acks, len(acks), error) from error
+        return acks
 
     async def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
         """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
@@ -186,3 +200,5 @@ class AsyncReceiver(AsyncDatabase[Receiver]):
 
     accept = awaited(Receiver.accept)
     effect_count = awaited(Receiver.effect_count)
+    seen = awaited(Receiver.seen)
+    run = awaited(Receiver.run)

@@ -11,6 +11,7 @@ from typing import Any, Final, Self, cast, overload
 
 import sqlalchemy as sa
 
+from recovery.compat.sessions import HasSession
 from recovery.errors import BatchFailed, StatementFailed
 from recovery.model.messages import (
     Ack,
@@ -46,7 +47,7 @@ LOOK_SECONDS: Final = (0.05, 0.5)
 """How long `wait` sleeps unless it is woken: at first, and at most."""
 
 
-class Queue(Database, Methods):
+class Queue(Database, Methods, HasSession):
     """Messages, tasks and replies in one database. Threads that call `receive` or `finish` at once share a COMMIT."""
 
     def __init__(self, engine: sa.Engine, **settings: Any) -> None:

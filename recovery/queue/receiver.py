@@ -6,13 +6,14 @@ from typing import Any, Self
 
 import sqlalchemy as sa
 
+from recovery.compat.methods import FormerRun
 from recovery.model.messages import Receipt
 from recovery.repositories import ReceiptRepository
 from recovery.repositories.receipts import Apply, check_apply
 from recovery.storage.database import Database
 
 
-class Receiver(Database):
+class Receiver(Database, FormerRun):
     """Stores receipts in a database, which can be another one than the queue's."""
 
     _apply: Apply | None = None
@@ -39,6 +40,10 @@ class Receiver(Database):
             repeatable=True,
             by_index=False,
         )
+
+    def seen(self, reply_id: str) -> bool:
+        """Whether the receipt of a reply is stored. Ask this before you deliver a dead reply again."""
+        return self._transactions.read(lambda connection: ReceiptRepository(connection, self.settings).seen(reply_id))
 
     def effect_count(self) -> int:
         """Return how many replies are stored. Each has taken effect once."""

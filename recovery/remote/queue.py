@@ -14,6 +14,7 @@ from urllib.parse import parse_qs, urlencode
 
 import sqlalchemy as sa
 
+from recovery.compat.deprecation import takes_settle
 from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized, WrongState
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import (
@@ -120,6 +121,7 @@ class RemoteQueue(Queue):
         answers = self._call("POST", "/tasks", list(map(_message_body, messages)), repeatable=True) if messages else []
         return [Ack(STORED, answer["task"], answer["duplicate"]) for answer in answers]
 
+    @takes_settle
     def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:
         first, *others = checked_names(queues, "queues")
         path = f"/queues/{in_path(first)}/claim?{urlencode([('also', name) for name in others])}"
@@ -137,7 +139,7 @@ class RemoteQueue(Queue):
         self._use("checkpoint", claim, repeatable=True, data=data)
 
     def finish(self, claim: Claim, result: Any, then: Sequence[Message] = ()) -> None:
-        checked_finish(claim, result, self.settings.json_bytes_max)
+        checked_finish(claim, result, self.settings.result_bytes_max)
         messages = [_following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
         self._use("finish", claim, repeatable=True, result=result, then=messages)
 

@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope, NotFound, WrongState
 from recovery.model import states
 from recovery.model.canonical import REPLY_PREFIX, own_message_id, reply_id, reply_payload, retried_task_id, task_id
 from recovery.model.messages import Delivery, Reply
-from recovery.model.validation import checked_int, checked_names, checked_text, safe_text
+from recovery.model.validation import checked_int, checked_names, checked_text, is_text_key, safe_text
 from recovery.repositories.journal import REPLAY, REPLY, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows
 from recovery.storage import topics
@@ -63,21 +63,28 @@ class OutboxRepository(LeaseRepository):
 
     def claim(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
         """Claim the reply that has waited longest, of all or of these recipients."""
+        return next(iter(self.claim_batch(owner, 1, recipients)), None)
+
+    def claim_batch(self, owner: str, limit: int, recipients: Sequence[str] | None = None) -> list[Delivery]:
+        """Claim the replies that have waited longest."""
         checked_text(owner, "owner")
         if recipients is None and self.settings.principal is not None:
             recipients = (self.settings.principal,)
         if recipients is None:
-            rows = self.lock_first(1)
+            rows = self.lock_first(limit)
         else:
             self.claimable = _claimable(self.tables, for_recipient=True)
-            rows = self.lock_first(1, [{"recipient": name} for name in checked_names(recipients, "recipients")])
+            rows = self.lock_first(limit, [{"recipient": name} for name in checked_names(recipients, "recipients")])
         if not rows:
-            return None
-        row = min(rows, key=lambda row: (row.available_at, row.number))
-        lease_until = self.claim_rows([row], owner, self.settings.delivery_lease_seconds)
-        payload = self._payload(row)
-        claim = (reply_id(row.task_id), owner, row.fence + 1, row.attempts + 1)
-        return Delivery(*claim, payload, lease_until, row.recipient)
+            return []
+        rows = sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
+        until = self.claim_rows(rows, owner, self.settings.delivery_lease_seconds)
+        return [
+            Delivery(
+                reply_id(row.task_id), owner, row.fence + 1, row.attempts + 1, self._payload(row), until, row.recipient
+            )
+            for row in rows
+        ]
 
     def _payload(self, row: Any) -> str:
         """Return the payload of a reply. That of a retry names the first task, which the sender knows.
@@ -170,7 +177,12 @@ class OutboxRepository(LeaseRepository):
         self.announce(topics.OUTBOX)
 
     def replies(
-        self, limit: int, state: str | None = None, recipient: str | None = None, after: Reply | None = None
+        self,
+        limit: int,
+        state: str | None = None,
+        recipient: str | None = None,
+        after: Reply | None = None,
+        of_task: str | None = None,
     ) -> list[Reply]:
         """Return stored replies, oldest first."""
         checked_int(limit, "limit", 1, REPLIES_MAX)
@@ -180,6 +192,8 @@ class OutboxRepository(LeaseRepository):
         rows = _stored(self.tables).where(in_state(self.table, *([state] if state else states.REPLY_STATES)))
         if recipient is not None:
             rows = rows.where(self.table.c.recipient == checked_text(recipient, "recipient"))
+        if of_task is not None:
+            rows = rows.where(self.tables.inbox.c.task_id == of_task if is_text_key(of_task) else sa.false())
         if after is not None:
             last = sa.select(self.tables.inbox.c.number).where(self.tables.inbox.c.task_id == after.task_id)
             tasks = self.tables.tasks.alias("last")
@@ -208,6 +222,7 @@ class OutboxRepository(LeaseRepository):
             last_error=row.last_error,
             created_at=row.created_at,
             settled_at=row.ended_at,
+            max_attempts=self.settings.delivery_attempts,
         )
 
 

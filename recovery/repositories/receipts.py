@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed
 from recovery.model.canonical import content_hash
 from recovery.model.messages import Receipt
-from recovery.model.validation import checked_text, is_storable
+from recovery.model.validation import checked_text, is_storable, is_text_key
 from recovery.repositories.base import Repository
 from recovery.storage.clock import NOW
 
@@ -50,6 +50,12 @@ class ReceiptRepository(Repository):
             raise StatementFailed("The receipt is gone, perhaps by a ROLLBACK in `apply`. Deliver the reply again.")
         if stored_hash != content_hash:
             raise PayloadCollision(reply_id, "A reply never changes: ask who sends this one.")
+
+    def seen(self, reply_id: str) -> bool:
+        """Whether the receipt of a reply is stored."""
+        receipts = self.tables.receipts
+        stored = sa.select(receipts.c.reply_id).where(receipts.c.reply_id == reply_id)
+        return is_text_key(reply_id) and self.connection.execute(stored).first() is not None
 
     def effect_count(self) -> int:
         """Return how many effects were applied."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import sys
@@ -12,6 +13,8 @@ from typing import Final
 
 import sqlalchemy as sa
 
+from recovery.compat.fields import former_field, join_backoff_names
+from recovery.compat.settings import FormerSettings
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.validation import JSON_BYTES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text
 from recovery.storage.backends import BUSY_SECONDS
@@ -30,12 +33,16 @@ RETENTION_SECONDS_MIN: Final = 259_200.0
 class Backoff:
     """How long to wait after a failed attempt (clause 10.4). Times are in seconds."""
 
-    first: float
+    first: float = math.nan  # Required, unless it comes under its former name.
     factor: float = 1.0
     cap: float = WEEK_SECONDS
     jitter: bool = False
+    first_seconds: float = former_field(kw_only=False)
+    cap_seconds: float = former_field(kw_only=False)
+    _joined: tuple[float, float] = former_field()
 
     def __post_init__(self) -> None:
+        join_backoff_names(self)
         checked_seconds(self.first, "first", 0.0, WEEK_SECONDS, Misconfigured)
         checked_seconds(self.factor, "factor", 1.0, 1000.0, Misconfigured)
         checked_seconds(self.cap, "cap", 0.0, WEEK_SECONDS, Misconfigured)
@@ -49,7 +56,7 @@ class Backoff:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class Settings(FormerSettings):
     """All settings (clause 10.5). Raises Misconfigured for a value out of bounds.
 
     `principal` is the name of the program that uses the queue: it sends messages, and gets their replies.
@@ -70,9 +77,11 @@ class Settings:
     busy_seconds: float = BUSY_SECONDS
     table_prefix: str = ""
     clock: ManualClock | None = None
+    result_bytes_max: int = former_field()
     tables: Tables = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        self._take_former()
         checked = {
             "allowed_sources": _names(self.allowed_sources, "allowed_sources"),
             "operators": _names(self.operators, "operators"),
@@ -88,11 +97,12 @@ class Settings:
         if self.principal is not None:
             _names([self.principal], "principal")
         checked_seconds(self.retention_seconds, "retention_seconds", RETENTION_SECONDS_MIN, TIME_MAX, Misconfigured)
-        checked_int(self.max_hops, "max_hops", 1, 2**31 - 1, Misconfigured)
+        checked_int(self.max_hops, "max_hops", 0, 2**31 - 1, Misconfigured)
         checked_int(self.chain_tasks_max, "chain_tasks_max", 1, 1_000_000, Misconfigured)
         if self.delivery_attempts is not None:
             checked_int(self.delivery_attempts, "delivery_attempts", 1, 1000, Misconfigured)
         checked_int(self.json_bytes_max, "json_bytes_max", 1, 64 * JSON_BYTES_MAX, Misconfigured)
+        checked_int(self.result_bytes_max, "result_bytes_max", 1, 64 * JSON_BYTES_MAX, Misconfigured)
         if self.clock is not None and not isinstance(self.clock, ManualClock):
             raise Misconfigured("clock must be a ManualClock.")
 

@@ -14,6 +14,7 @@ from weakref import WeakSet
 
 import sqlalchemy as sa
 
+from recovery.compat.settings import EFFECT, READ, REPEATABLE, WRITE, Kind  # noqa: F401 - their path in 905cba8
 from recovery.errors import (
     Busy,
     CommitUnknown,

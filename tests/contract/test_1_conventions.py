@@ -106,9 +106,9 @@ def test_1_4_threads_that_share_a_commit(queue):
 
 @pytest.mark.parametrize(("plain", "asynchronous"), [(Queue, AsyncQueue), (Receiver, AsyncReceiver)])
 def test_1_5_asyncio_has_the_same_methods(plain, asynchronous):
-    """Each public method is a coroutine function with the same parameters; `on` is for threads only."""
+    """Each public method is a coroutine function with the same parameters."""
     methods = {name: method for name, method in inspect.getmembers(plain, callable) if not name.startswith("_")}
-    for name in methods.keys() - {"on", "open"}:
+    for name in methods.keys() - {"on", "open", "session"}:
         twin = getattr(asynchronous, name)
         assert inspect.iscoroutinefunction(twin), name
         assert list(inspect.signature(twin).parameters) == list(inspect.signature(methods[name]).parameters), name

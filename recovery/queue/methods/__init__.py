@@ -3,6 +3,7 @@
 What they do is in `repositories/`, how a transaction begins and commits in `transactions`.
 """
 
+from recovery.compat.methods import FormerMethods
 from recovery.queue.methods.operating import Operating
 from recovery.queue.methods.reading import Reading
 from recovery.queue.methods.replying import Replying
@@ -10,5 +11,5 @@ from recovery.queue.methods.sending import Sending
 from recovery.queue.methods.working import Working
 
 
-class Methods(Sending, Working, Replying, Operating, Reading):
+class Methods(Sending, Working, Replying, Operating, Reading, FormerMethods):
     """The methods that are one transaction, or one savepoint in a transaction of the caller."""

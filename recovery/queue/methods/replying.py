@@ -7,6 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from recovery.compat.deprecation import takes_settle
 from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.messages import Actor, Delivery, Reply
 from recovery.queue.methods.base import MethodsBase
@@ -15,6 +16,7 @@ from recovery.queue.methods.base import MethodsBase
 class Replying(MethodsBase):
     """The methods for dispatchers."""
 
+    @takes_settle
     def claim_reply(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
         """Claim the reply that has waited longest, or return None if there is none.
 
@@ -59,14 +61,20 @@ class Replying(MethodsBase):
 
     def replies(
         self,
+        task_id: str | None = None,
         *,
         state: str | None = None,
         recipient: str | None = None,
         limit: int = 10_000,
         after: Reply | None = None,
     ) -> list[Reply]:
-        """List up to `limit` replies, the oldest first. For the next page, set `after` to the last one of this page."""
-        return self._runner.read(lambda connection: self._outbox(connection).replies(limit, state, recipient, after))
+        """List up to `limit` replies, the oldest first; with `task_id`, only the reply of that task.
+
+        For the next page, set `after` to the last one of this page.
+        """
+        return self._runner.read(
+            lambda connection: self._outbox(connection).replies(limit, state, recipient, after, task_id)
+        )
 
     def recipients(self) -> list[str]:
         """List the names for whom a reply can be delivered now."""

@@ -7,6 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from recovery.compat.deprecation import takes_settle
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Message, Verdict
 from recovery.queue.methods.base import MethodsBase, limited
@@ -17,11 +18,13 @@ from recovery.repositories.tasks import checked_checkpoint, checked_finish
 class Working(MethodsBase):
     """The methods for workers."""
 
+    @takes_settle
     def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:
         """Claim the task that comes first in these queues, or return None if there is none."""
         claims = self.claim_batch(owner, 1, queues)
         return claims[0] if claims else None
 
+    @takes_settle
     def claim_batch(self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES) -> list[Claim]:
         """Claim up to `limit` tasks in one transaction."""
         return self._runner.write(lambda connection: self._tasks(connection).claim_batch(owner, limit, queues))
@@ -48,7 +51,7 @@ class Working(MethodsBase):
         The same claim with the same result and messages again changes nothing. Raises Fenced if the claim is not valid
         any more, and InvalidEnvelope for a result that cannot be stored.
         """
-        item = checked_finish(claim, result, self.settings.json_bytes_max)
+        item = checked_finish(claim, result, self.settings.result_bytes_max)
         if then:
             messages = following_messages(then, claim.task_id, self.settings)
             verdict = self._runner.write(
@@ -99,6 +102,6 @@ class Working(MethodsBase):
         if type(item) is not tuple or len(item) != 2:
             raise InvalidEnvelope("Each item must be a pair of a claim and its result.", field="items")
         try:
-            return checked_finish(*item, self.settings.json_bytes_max)
+            return checked_finish(*item, self.settings.result_bytes_max)
         except RecoveryError as error:
             return Verdict(getattr(item[0], "task_id", ""), None, error)

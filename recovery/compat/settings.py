@@ -1,0 +1,61 @@
+"""What the settings and transactions of 905cba8 offered."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from recovery.compat.deprecation import deprecated, warn
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """For `run`: whether the work writes, and whether it may be repeated after a lost COMMIT."""
+
+    write: bool
+    repeat: bool
+    foreign: bool = False
+
+
+READ: Final = Kind(write=False, repeat=False)
+WRITE: Final = Kind(write=True, repeat=False)
+REPEATABLE: Final = Kind(write=True, repeat=True)
+EFFECT: Final = Kind(write=True, repeat=True, foreign=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Bounds:
+    """How long a transaction may wait."""
+
+    busy_seconds: float
+    statement_seconds: float = 30.0
+    idle_seconds: float = 30.0
+
+
+class FormerSettings:
+    """A base of `Settings`."""
+
+    __slots__ = ()
+
+    def _take_former(self: Any) -> None:
+        for name in ("lease_seconds", "backoff"):
+            if getattr(self, f"delivery_{name}") is None:
+                warn(f"delivery_{name}=None", f"Give it the same value as {name}.")
+                object.__setattr__(self, f"delivery_{name}", getattr(self, name))
+        if self.result_bytes_max is None:
+            object.__setattr__(self, "result_bytes_max", self.json_bytes_max)
+        elif self.result_bytes_max != self.json_bytes_max:
+            warn("result_bytes_max", "Use json_bytes_max, which limits payloads too.")
+
+    @property
+    def bounds(self: Any) -> Bounds:
+        warn("Settings.bounds", "Use Settings.busy_seconds.")
+        return Bounds(self.busy_seconds)
+
+    @deprecated("Use backoff_seconds().")
+    def task_wait_seconds(self: Any, attempt: int) -> float:
+        return float(self.backoff_seconds(max(attempt, 1)))
+
+    @deprecated("Use delivery_backoff_seconds().")
+    def delivery_wait_seconds(self: Any, attempt: int) -> float:
+        return float(self.delivery_backoff_seconds(max(attempt, 1)))

@@ -1,0 +1,93 @@
+"""Every name, argument, option, route and import path of a release is still there.
+
+`surfaces/` has a line for each. A release adds its list with `python -m tests.upgrade.test_surfaces`.
+"""
+
+import dataclasses
+import importlib
+import inspect
+import re
+from pathlib import Path
+
+import pytest
+from typer.main import get_command
+
+import recovery
+from recovery import handlers
+from recovery.cli.app import app
+from recovery.http.openapi import document
+
+SURFACES = Path(__file__).parent / "surfaces"
+MADE_BY_THE_LIBRARY = re.compile(r"recovery\.(Task|Reply|Transition|Fenced|Ack|Claim|Delivery|Counts|Explanation)\(")
+UNDOCUMENTED = {"905cba8": re.compile(r"recovery\.\w+Repository[.(]")}
+KINDS = {"KEYWORD_ONLY": "keyword", "VAR_KEYWORD": "any keyword", "VAR_POSITIONAL": "any"}
+
+
+def parameter_lines(name, function):
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):
+        return
+    for parameter in parameters:
+        kind = KINDS.get(parameter.kind.name, "positional")
+        is_required = parameter.default is parameter.empty and not kind.startswith("any")
+        if parameter.name != "self":
+            yield f"{name}({parameter.name}) {kind} {'required' if is_required else 'optional'}"
+
+
+def object_lines(name, value):
+    yield name
+    yield from parameter_lines(name, value)
+    if not inspect.isclass(value):
+        return
+    yield from (f"{name} is a {base.__name__}" for base in value.__mro__[1:] if issubclass(base, Exception))
+    if dataclasses.is_dataclass(value):
+        yield from (f"{name}.{field.name} field" for field in dataclasses.fields(value))
+    for member in set(dir(value)) - set(dir(Exception)):
+        if not member.startswith("_"):
+            yield f"{name}.{member}"
+            yield from parameter_lines(f"{name}.{member}", getattr(value, member))
+
+
+def command_lines(name, command):
+    yield name
+    for parameter in command.params:
+        for option in parameter.opts + parameter.secondary_opts:
+            yield f"{name} {option}" if option.startswith("-") else f"{name} [{option.upper()}]"
+    for word, below in getattr(command, "commands", {}).items():
+        yield from command_lines(f"{name} {word}", below)
+
+
+def surface():
+    for module, names in ((recovery, recovery.__all__), (handlers, ("Permanent", "Finish", "Handler"))):
+        for name in names:
+            yield from object_lines(f"{module.__name__}.{name}", getattr(module, name))
+    yield from command_lines("$ recovery", get_command(app))
+    for path, operations in document()["paths"].items():
+        for method, operation in operations.items():
+            yield (route := f"{method.upper()} {path}")
+            yield from (f"{route} ?{parameter['name']}" for parameter in operation.get("parameters", ()))
+            yield from (f"{route} -> {status}" for status in operation["responses"])
+
+
+@pytest.mark.parametrize("release", sorted(file.name.partition(".")[0] for file in SURFACES.glob("*.surface.txt")))
+def test_nothing_is_gone(release):
+    """A required argument may become optional."""
+    today = set(surface())
+    lines = (SURFACES / f"{release}.surface.txt").read_text().splitlines()
+    gone = [line for line in lines if not {line, line.replace("required", "optional")} & today]
+    exempt = (MADE_BY_THE_LIBRARY, UNDOCUMENTED.get(release, MADE_BY_THE_LIBRARY))
+    assert [line for line in gone if not any(pattern.match(line) for pattern in exempt)] == []
+
+
+def test_every_module_can_be_imported():
+    """An old path gives the module itself, and `recovery.migrate` stays the function."""
+    for file in SURFACES.glob("*.modules.txt"):
+        for path in file.read_text().split():
+            module = importlib.import_module(path)
+            assert module is importlib.import_module(module.__name__)
+    assert inspect.isfunction(recovery.migrate)
+
+
+if __name__ == "__main__":
+    print("\n".join(sorted(set(surface()))))  # noqa: T201
