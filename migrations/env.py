@@ -16,7 +16,7 @@ from recovery.storage import release_905cba8
 from recovery.storage.backends import parse_url
 from recovery.storage.migrate import upgrade
 from recovery.storage.schema import tables
-from recovery.storage.settings import default_url
+from recovery.storage.settings import url_or_default
 
 attributes = context.config.attributes
 extra = context.get_x_argument(as_dictionary=True)
@@ -42,7 +42,7 @@ def run(**how: Any) -> None:
 if "connection" in attributes:
     run(connection=attributes["connection"])
 elif context.is_offline_mode():
-    dialect = attributes.get("dialect") or parse_url(extra.get("url") or default_url()).get_backend_name()
+    dialect = attributes.get("dialect") or parse_url(url_or_default(extra.get("url"))).get_backend_name()
     run(dialect_name=dialect, literal_binds=True)
 else:
-    upgrade(extra.get("url") or default_url(), prefix, lambda connection: run(connection=connection))
+    upgrade(url_or_default(extra.get("url")), prefix, lambda connection: run(connection=connection))

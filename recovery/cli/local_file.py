@@ -9,14 +9,14 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from recovery.storage.settings import default_url
+from recovery.storage.settings import url_or_default
 
 FILE: Final = Path("recovery.db")
 
 
 def default_url_with_hint() -> str:
     """Return the database of a command without --url. Say so if the current folder has another one."""
-    url = default_url()
+    url = url_or_default(None)
     is_named = os.environ.get("RECOVERY_URL", "").strip()
     if not is_named and _is_ours() and FILE.resolve() != Path(url.removeprefix("sqlite:///")).resolve():
         print(

@@ -14,7 +14,7 @@ from recovery import Queue
 from recovery.agents.mcp import Role, serve
 from recovery.agents.supervisor import MARK
 from recovery.cli.options import TablePrefix, opened, when_there
-from recovery.storage.settings import default_url, hide_urls, is_service
+from recovery.storage.settings import hide_urls, is_service, url_or_default
 
 START_SECONDS: Final = 6.0
 """How long to wait for the database at the start. Agents' programs give up after 10 seconds."""
@@ -55,7 +55,7 @@ def mcp(
         role = Role(started["principal"], tuple(started["to"]), run=run)
         start(started["url"], started["table_prefix"], role)
         return
-    url = url or default_url()
+    url = url_or_default(url)
     if principal is None and (to or queue) and not is_service(url):
         raise typer.BadParameter("Name the agent with --as.")
     # Without a name there are no tools: the agent was started by somebody who has only configured this server.

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Final, TypeVar
 
-import sqlalchemy as sa
 import typer
 from typer.core import TyperCommand
 
@@ -20,13 +19,14 @@ from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.fields import parse_span
 from recovery.model.suggestions import suggested, suggesting
 from recovery.operations.explain import printable
-from recovery.storage.settings import default_url, is_service
+from recovery.storage.settings import default_url, is_service, url_or_default
+from recovery.storage.urls import read_url, without_secrets
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
 DEFAULT: Final = "  [default: RECOVERY_URL, else recovery.db in your data folder]"
 
 
-def _url(text: str, callback: Callable[[str], str] | None = None) -> Any:
+def _url(text: str, callback: Callable[[str], str]) -> Any:
     return typer.Option(
         "--url",
         metavar="URL",
@@ -37,14 +37,19 @@ def _url(text: str, callback: Callable[[str], str] | None = None) -> Any:
     )
 
 
+def _database_or_service(url: str) -> str:
+    return url_or_default(url)
+
+
 def _database_only(url: str) -> str:
+    url = url_or_default(url)
     if is_service(url):
         raise typer.BadParameter("This needs the URL of the database, and not that of the service.")
     return url
 
 
 Url = Annotated[str, _url(f"{DATABASE}.", _database_only)]
-UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.")]
+UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.", _database_or_service)]
 TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="What the names of the tables begin with.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, which is recorded.")]
@@ -73,11 +78,11 @@ def database_options(url: str | None, table_prefix: str | None) -> dict[str, str
     with suppress(Misconfigured):  # Below a worker, there is no default.
         if url == default_url():
             return options
-    with suppress(sa.exc.ArgumentError, ValueError):  # Opening it says what is wrong with it.
-        parts = sa.make_url(url or "")
+    with suppress(Misconfigured):  # Opening it says what is wrong with it.
+        parts = read_url(url or "")
         query = {name: value for name, value in parts.query.items() if name in URL_OPTIONS + TLS_OPTIONS}
         public = parts._replace(password=None).set(query=query)
-        options["url"] = url if public == parts else public.render_as_string()
+        options["url"] = str(url).strip() if public == parts else public.render_as_string()
     return options
 
 
@@ -112,7 +117,7 @@ def when_there(call: Callable[[], R], until: float = float("inf")) -> R:
 
 def shown(url: str) -> str:
     """A URL without its password and its options."""
-    return sa.make_url(url).set(query={}).render_as_string()
+    return without_secrets(url)
 
 
 def explained(queue: Queue, text: str) -> Explanation:

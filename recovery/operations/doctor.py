@@ -17,6 +17,7 @@ from recovery.operations.listing import list_queues, unworked
 from recovery.repositories import WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.task_rows import UNREADABLE, decoded
+from recovery.storage.backends import sqlite_mounts
 from recovery.storage.clock import NOW
 from recovery.storage.database import missing_columns
 from recovery.storage.schema import in_state
@@ -66,6 +67,8 @@ def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
 
 def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
     path = Path(connection.exec_driver_sql("PRAGMA database_list").one()[2])
+    if doubt := sqlite_mounts.doubt_about(str(path)):
+        yield Finding("warning", doubt, sqlite_mounts.REMEDY)
     if path.stat().st_mode & 0o077:
         yield Finding("warning", "Other users of this computer can read the database.", f"chmod 600 {path}*")
     free = shutil.disk_usage(path.parent).free

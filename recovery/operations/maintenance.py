@@ -19,7 +19,7 @@ from recovery.storage import backends
 from recovery.storage.backends import sqlite_copies
 from recovery.storage.migrate import log, migrate
 from recovery.storage.schema import tables
-from recovery.storage.settings import Settings, data_folder, default_url
+from recovery.storage.settings import Settings, data_folder, url_or_default
 from recovery.storage.transactions import Transactions
 
 R = TypeVar("R")
@@ -75,7 +75,7 @@ def restore(
     database that `Queue.open()` uses. Raises Busy while any process has the database open. The copy of an earlier
     release is upgraded, with progress to `report`.
     """
-    target = backends.parse_url(url or default_url())
+    target = backends.parse_url(url_or_default(url))
     if target.get_backend_name() != "sqlite":
         raise Misconfigured("Only a SQLite database is restored like this. For PostgreSQL, see: recovery restored")
     if not Path(file).is_file():

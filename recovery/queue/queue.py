@@ -38,7 +38,8 @@ from recovery.repositories.leases import LeaseRepository
 from recovery.storage import watcher
 from recovery.storage.database import Database
 from recovery.storage.group_commit import GroupCommit
-from recovery.storage.settings import default_url, is_service
+from recovery.storage.settings import is_service, url_or_default
+from recovery.storage.urls import read_url
 
 ROW_LOCK_SECONDS: Final = 0.1
 """How long calls that share a transaction wait for a row that one of them needs."""
@@ -69,12 +70,12 @@ class Queue(Database, Methods, HasSession):
         for senders and workers. Section 10 of the contract lists the settings. Nothing is changed. Raises
         SchemaMismatch if `recovery migrate` has to be run first.
         """
-        url = url or default_url()
+        url = url_or_default(url)
         if not is_service(url):
             return super().open(url, **settings)
         from recovery.remote import RemoteQueue
 
-        return cast("Self", RemoteQueue(sa.make_url(url), **settings))
+        return cast("Self", RemoteQueue(read_url(url), **settings))
 
     def close(self) -> None:
         """Close the database. Every later call raises Misconfigured."""

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage import backends, release_905cba8
 from recovery.storage.schema import VERSION, Tables
-from recovery.storage.settings import Settings, default_url
+from recovery.storage.settings import Settings, url_or_default
 from recovery.storage.transactions import Transactions
 
 
@@ -38,7 +38,7 @@ class Database:
         Section 10 of the contract lists the settings. Nothing in the database is changed. Raises SchemaMismatch if
         `recovery migrate` has to be run first.
         """
-        engine = backends.open_engine(url or default_url(), busy_seconds=Settings(**settings).busy_seconds)
+        engine = backends.open_engine(url_or_default(url), busy_seconds=Settings(**settings).busy_seconds)
         return cls._owning(engine, settings)
 
     @classmethod

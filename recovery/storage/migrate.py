@@ -19,7 +19,7 @@ from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
 from recovery.storage import backends, release_905cba8
 from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.schema import VERSION, tables
-from recovery.storage.settings import data_folder, default_url
+from recovery.storage.settings import data_folder, url_or_default
 from recovery.storage.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def migrate(
         if (stored_revision(connection, tables(table_prefix)) or "") < VERSION:
             _run_alembic(_config(table_prefix, connection=connection, report=report), "head")
 
-    return upgrade(url or default_url(), table_prefix, run_revisions)
+    return upgrade(url_or_default(url), table_prefix, run_revisions)
 
 
 def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Connection], None]) -> str:

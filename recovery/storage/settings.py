@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import sqlalchemy as sa
 
@@ -19,8 +19,11 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.validation import JSON_BYTES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text
 from recovery.storage.backends import BUSY_SECONDS
 from recovery.storage.clock import ManualClock
+from recovery.storage.log import warn_once
 from recovery.storage.schema import Tables, tables
+from recovery.storage.urls import without_secrets
 
+U = TypeVar("U", bound=str | sa.URL)
 WEEK_SECONDS: Final = 604_800.0
 LEASE_SECONDS: Final = 60.0
 RETENTION_SECONDS: Final = 2_592_000.0
@@ -148,7 +151,7 @@ def hide_urls(url: str) -> None:
 
     In this process, `Queue.open()` opens `url`. A `recovery` command that a handler starts has to be told a URL.
     """
-    for name in ("RECOVERY_URL", "RECOVERY_RECEIVER_URL", "RECOVERY_TOKEN"):
+    for name in ("RECOVERY_URL", "RECOVERY_RECEIVER_URL", "RECOVERY_TOKEN", "RECOVERY_TOKEN_FILE"):
         if name in os.environ:
             _hidden[name] = os.environ.pop(name)
     _hidden["RECOVERY_URL"] = url
@@ -157,13 +160,29 @@ def hide_urls(url: str) -> None:
 
 def default_url() -> str:
     """The database that is used without a URL: RECOVERY_URL, else `recovery.db` in the user's data folder."""
-    url = os.environ.get("RECOVERY_URL") or _hidden.get("RECOVERY_URL")
+    named = os.environ.get("RECOVERY_URL", "")
+    url = named if named.strip() else _hidden.get("RECOVERY_URL")
     if url is None and HIDDEN in os.environ:
         raise Misconfigured(
             "A worker of recovery has started this program, and hides its database from it. Send messages from the "
             "handler itself, or name a database with --url."
         )
     return url or f"sqlite:///{data_folder()}/recovery.db"
+
+
+def url_or_default(url: U | None) -> U | str:
+    """Return the URL to open. An empty one gives a warning: most likely, a variable was meant to be set."""
+    if url is not None and str(url).strip():
+        return url
+    default = default_url()
+    if url is not None or not os.environ.get("RECOVERY_URL", default).strip():
+        warn_once(f"{'RECOVERY_URL' if url is None else 'The URL'} is empty, so {without_secrets(default)} is used.")
+    return default
+
+
+def service_token_file() -> str | None:
+    """The file with the token for a service."""
+    return os.environ.get("RECOVERY_TOKEN_FILE") or _hidden.get("RECOVERY_TOKEN_FILE")
 
 
 def service_token() -> str | None:
@@ -173,7 +192,7 @@ def service_token() -> str | None:
 
 def is_service(url: str | sa.URL) -> bool:
     """Whether a URL is that of `recovery serve`, and not of a database."""
-    return str(url).lower().startswith(("https://", "http://"))
+    return str(url).strip().lower().startswith(("https://", "http://"))
 
 
 def data_folder() -> Path:

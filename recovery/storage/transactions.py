@@ -21,6 +21,7 @@ from recovery.errors import (
     Fenced,
     Misconfigured,
     PayloadCollision,
+    ReadOnly,
     RecoveryError,
     Unavailable,
 )
@@ -95,7 +96,7 @@ class Transactions:
             try:
                 return self._once(work, begin)
             except _Repeat as error:
-                if is_last:
+                if is_last or (attempt > 1 and isinstance(error.failure, ReadOnly)):
                     raise (unknown or error.failure) from error.__cause__
             except CommitUnknown as error:
                 unknown = unknown or error
@@ -149,8 +150,9 @@ class Transactions:
         if connection is None:
             return failure
         is_repeatable = self._backend.is_retryable(backends.original(error))
-        if is_repeatable or (phase == "begin" and isinstance(failure, Unavailable)):
+        if is_repeatable or isinstance(failure, ReadOnly) or (phase == "begin" and isinstance(failure, Unavailable)):
             # A restart of the server ends all connections of the pool, and a migration makes prepared statements stale.
+            # After a failover, they may all lead to what is now a standby.
             self.engine.pool._invalidate(connection.connection, error)
             connection.invalidate()
             return _Repeat(failure)
@@ -225,7 +227,10 @@ class Savepoints:
                 raise Busy(
                     "The database aborted your transaction (deadlock or conflict). Roll back, then run all of it again."
                 ) from error
-            raise backends.translate(self._backend, error, "work") from error
+            failure = backends.translate(self._backend, error, "work")
+            if isinstance(failure, ReadOnly):  # The caller's transaction goes on, and later ones get new connections.
+                self._connection.engine.pool._invalidate(self._connection.connection, error, _checkin=False)
+            raise failure from error
 
 
 def _notify(connection: sa.Connection) -> None:

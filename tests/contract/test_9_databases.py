@@ -101,7 +101,7 @@ def test_9_2_opening_changes_nothing(database_url, engine, unchanged):
     "url",
     [
         "nonsense", "sqlite://", "sqlite:///:memory:", "sqlite:///x.db?mode=memory", "sqlite:///x.db?cache=shared",
-        "sqlite+aiosqlite:///x.db", "postgres://h/d", "postgresql+psycopg2://h/d", "postgresql+asyncpg://h/d",
+        "sqlite+aiosqlite:///x.db", "postgresql+psycopg2://h/d", "postgresql+asyncpg://h/d",
         "mysql://h/d",
     ],
 )  # fmt: skip

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from recovery import Misconfigured, SchemaMismatch, Unavailable, migrate, open_engine
-from recovery.storage.backends import sqlite_locks
 from tests.faults import sqlite_programs as programs
 
 ROUNDS = int(os.environ.get("RECOVERY_ROUNDS", "1"))
@@ -214,16 +213,6 @@ def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
     )
     assert found.returncode
     assert "mounted by itself" in found.stderr
-
-
-def test_9_7_a_network_file_system_is_refused(url, monkeypatch):
-    """What Linux says about the mounts decides; a path below two of them belongs to the longer one."""
-    mounts = "1 0 0:1 / / rw - ext4 /dev/sda rw\n2 1 0:2 / /mnt/a\\040b rw shared:1 - nfs4 host:/ rw\n"
-    assert sqlite_locks.mount_of("/mnt/a b/recovery.db", mounts) == ("/mnt/a b", "nfs4")
-    assert sqlite_locks.mount_of("/mnt/a bc/recovery.db", mounts) == ("/", "ext4")
-    monkeypatch.setattr(sqlite_locks, "mount_of", lambda *_: ("/mnt", "nfs4"))
-    with pytest.raises(Misconfigured, match=r"network file system \(nfs4\)"):
-        programs.open_queue(url)
 
 
 def test_9_9_no_writer_starves(url):

@@ -7,7 +7,6 @@ from weakref import WeakSet
 
 import sqlalchemy as sa
 from sqlalchemy.engine.interfaces import Dialect
-from sqlalchemy.exc import ArgumentError
 
 from recovery.errors import Misconfigured, StatementFailed
 from recovery.storage.backends.base import (
@@ -24,6 +23,7 @@ from recovery.storage.backends.base import (
 )
 from recovery.storage.backends.postgresql import PostgreSQL
 from recovery.storage.backends.sqlite import SQLite
+from recovery.storage.urls import read_url
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
@@ -71,15 +71,8 @@ def backend_of_url(url: sa.URL) -> Backend:
 
 def parse_url(url: str | sa.URL) -> sa.URL:
     """Read a database URL. Raises Misconfigured, without the URL in its text or cause: it may have a password."""
-    try:
-        parsed = sa.make_url(url)
-    except (ArgumentError, ValueError, TypeError):
-        parsed = None
-    if parsed is None:
-        raise Misconfigured("The database URL cannot be read. Write sqlite:///file.db or postgresql://user@host/name")
+    parsed = read_url(url)
     scheme = parsed.drivername.partition("+")[0]
-    if scheme == "postgres":
-        raise Misconfigured("Begin the URL with postgresql:// instead of postgres://")
     if scheme not in _BACKENDS:
         raise Misconfigured(
             "recovery works with SQLite and PostgreSQL: sqlite:///file.db or postgresql://user@host/name"

@@ -173,20 +173,33 @@ def is_database_error(error: BaseException) -> bool:
 def remove_values(error: BaseException) -> None:
     """Remove parameters and row contents from an error: it becomes a cause, and a log may show it.
 
-    SQLAlchemy prints the parameters. PostgreSQL names the values of a row that breaks a constraint.
+    SQLAlchemy prints the parameters. PostgreSQL names the values of a row that breaks a constraint. The error
+    of a trigger can say anything.
     """
     if isinstance(error, StatementError):
         error.hide_parameters = True
     driver = original(error)
-    sentence = getattr(getattr(driver, "diag", None), "message_primary", None)
     cause: Any = driver.__cause__
-    if type(cause).__module__.startswith("asyncpg") and getattr(cause, "detail", None):
-        sentence = cause.args[0]
-        vars(driver)["detail"] = cause.detail = None
+    sentence = None
+    if (diag := getattr(driver, "diag", None)) is not None:
+        sentence = _without_values(diag.message_primary, diag.sqlstate, diag.context)
+    elif type(cause).__module__.startswith("asyncpg") and getattr(cause, "sqlstate", None):
+        sentence = _without_values(cause.args[0], cause.sqlstate, cause.context)
+        vars(driver)["detail"] = cause.detail = cause.hint = None
+        cause.args = (sentence,)
+    elif getattr(driver, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_TRIGGER":
+        sentence = "A trigger refused the statement."
     if sentence is not None:
         driver.args = (sentence,)
         if driver is not error:
             error.args = (f"({type(driver).__module__}.{type(driver).__name__}) {sentence}",)
+
+
+def _without_values(sentence: str | None, sqlstate: str | None, context: str | None) -> str | None:
+    """Return PostgreSQL's sentence, unless it comes from a function, or quotes a value as those of class 22 do."""
+    if context or (sqlstate or "").startswith("22"):
+        return f"SQLSTATE {sqlstate}. The message may quote stored data: read it in the server's log."
+    return sentence
 
 
 def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError:

@@ -95,6 +95,8 @@ class PostgreSQL:
             return sa.create_engine(url, connect_args=arguments, pool_size=pool_size, pool_timeout=busy_seconds)
         except ModuleNotFoundError as error:
             raise Misconfigured("PostgreSQL needs an extra: install recovery[postgres].") from error
+        except sa.exc.ArgumentError as error:
+            raise Misconfigured("The URL needs one port number for all hosts, or one for each.") from error
 
     def async_engine(self, url: sa.URL, *, pool_size: int, busy_seconds: float) -> AsyncEngine:
         from sqlalchemy.ext.asyncio import create_async_engine

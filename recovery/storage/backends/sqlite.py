@@ -33,7 +33,7 @@ from recovery.errors import (
     StatementFailed,
     Unavailable,
 )
-from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_notices, sqlite_write_lock
+from recovery.storage.backends import sqlite_forks, sqlite_locks, sqlite_mounts, sqlite_notices, sqlite_write_lock
 from recovery.storage.backends.base import (
     BEGIN_OPTION,
     BUSY_SECONDS,
@@ -43,7 +43,7 @@ from recovery.storage.backends.base import (
     is_autocommit,
     refuse_autocommit,
 )
-from recovery.storage.backends.sqlite_drivers import execute, hide_parameters, in_transaction, sleep_of
+from recovery.storage.backends.sqlite_drivers import execute, hide_parameters, in_transaction, make_durable, sleep_of
 from recovery.storage.backends.sqlite_locks import LockedFiles
 
 if TYPE_CHECKING:
@@ -191,9 +191,9 @@ class SQLite:
 
     def _set_up(self, driver: Any, record: Any) -> None:
         path = execute(driver, "PRAGMA database_list")[2]
-        sqlite_locks.check_place(path)
+        sqlite_mounts.check_place(path)
         execute(driver, f"PRAGMA busy_timeout = {int(BUSY_SECONDS * 1000)}")
-        execute(driver, "PRAGMA synchronous = FULL")
+        make_durable(driver)
         if execute(driver, "PRAGMA journal_mode")[0] == "wal":
             record.info[FILES] = sqlite_locks.lock_files(path)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import closing, suppress
 from pathlib import Path
 from urllib.parse import quote
@@ -11,6 +12,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured
 from recovery.storage.backends.sqlite import BUSY, LOCKED, create_file, module_of
+from recovery.storage.backends.sqlite_drivers import make_durable
 from recovery.storage.backends.sqlite_forks import no_fork
 
 
@@ -59,7 +61,7 @@ def replace(url: sa.URL, source: Path, target: Path) -> None:
             # Leaving WAL needs the file for itself.
             is_alone = connection.execute("PRAGMA journal_mode = DELETE").fetchone()[0] == "delete"
             if is_alone:
-                connection.execute("PRAGMA synchronous = FULL")
+                make_durable(connection)
                 prepared.backup(connection)
                 connection.execute("PRAGMA journal_mode = WAL")
         except module.OperationalError as error:
@@ -88,6 +90,10 @@ def _sync(file: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY)
         with suppress(OSError):  # Some file systems cannot do this for a folder.
             os.fsync(descriptor)
+            if sys.platform == "darwin":
+                import fcntl
+
+                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         os.close(descriptor)
 
 

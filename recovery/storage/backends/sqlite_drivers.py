@@ -36,3 +36,9 @@ def hide_parameters(engine: sa.Engine) -> None:
     """Keep payloads out of the debug log of aiosqlite, unless the program has set the level of that logger."""
     if engine.dialect.is_async and (logger := logging.getLogger("aiosqlite")).level == logging.NOTSET:
         logger.setLevel(max(logging.INFO, logger.getEffectiveLevel()))
+
+
+def make_durable(driver: Any) -> None:
+    """Make every commit wait for the disk. On macOS, a plain fsync leaves the data in the drive's cache."""
+    for setting in ("synchronous = FULL", "fullfsync = ON", "checkpoint_fullfsync = ON"):
+        execute(driver, f"PRAGMA {setting}")

@@ -19,7 +19,6 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import re
 import secrets
 import struct
 import sys
@@ -31,7 +30,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from recovery.errors import Busy, Misconfigured, Unavailable
+from recovery.errors import Busy, Unavailable
 from recovery.storage.backends.sqlite_forks import alone, fork_count, no_fork
 
 DESCRIPTORS: Final = "/proc/self/fd"
@@ -53,10 +52,6 @@ FILES_REPLACED: Final = (
     "The database file was deleted or replaced while it was opened. Nothing was changed. Call again."
 )
 
-NETWORK_FILE_SYSTEMS: Final = frozenset(
-    "9p afs beegfs ceph cifs coda fuse.ceph fuse.glusterfs fuse.s3fs fuse.sshfs gfs2 glusterfs gpfs lustre "  # noqa: SIM905
-    "ncpfs nfs nfs4 ocfs2 orangefs smb3 smbfs".split()
-)
 
 Identity = tuple[int, int]
 """Device and inode: what a file is, by whatever name."""
@@ -171,39 +166,6 @@ def remove_old_log(files: LockedFiles) -> None:
                 Path(f"{files.path}-shm").unlink(missing_ok=True)
                 Path(files.log).unlink()
             fcntl.fcntl(descriptor, SET_LOCK, FLOCK.pack(fcntl.F_UNLCK, os.SEEK_SET, 0, 1, 0))
-
-
-def check_place(path: str) -> None:
-    """Raise Misconfigured for a file whose users cannot see each other's locks or logs."""
-    if not SUPPORTED:
-        return
-    path = os.path.realpath(path)
-    if Path(path).exists() and Path(path).stat().st_nlink > 1:
-        raise Misconfigured(
-            "The database file has a second name (a hard link), and SQLite would write a second log. "
-            "Remove one of the names."
-        )
-    mounted, system = mount_of(path, Path("/proc/self/mountinfo").read_text(errors="surrogateescape"))
-    if mounted == path:
-        raise Misconfigured(
-            "The database file is mounted by itself, so its log is not shared. Mount the folder that contains it."
-        )
-    if system in NETWORK_FILE_SYSTEMS:
-        raise Misconfigured(
-            f"The database file is on a network file system ({system}), where SQLite can lose data. "
-            "Move it to a local disk, or use PostgreSQL."
-        )
-
-
-def mount_of(path: str, mountinfo: str) -> tuple[str, str]:
-    """The mount point that a path is below, and the type of its file system."""
-    found = ("", "")
-    for line in mountinfo.splitlines():
-        mount, _, system = line.partition(" - ")
-        point = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount.split(" ")[4])
-        if len(point) >= len(found[0]) and (path == point or path.startswith(f"{point.rstrip('/')}/")):
-            found = (point, system.partition(" ")[0])  # Of several at one place, the last one covers the others.
-    return found
 
 
 def _identity(path: str) -> Identity:

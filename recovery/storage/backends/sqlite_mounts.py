@@ -1,0 +1,67 @@
+"""Whether the file system of a SQLite file shares locks and memory between processes, as WAL needs. Linux only."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from recovery.errors import Misconfigured
+from recovery.storage.log import warn_once
+
+MOUNTINFO: Final = Path("/proc/self/mountinfo")
+NETWORK_FILE_SYSTEMS: Final = frozenset(
+    "9p afs beegfs ceph cifs coda fuse.ceph fuse.glusterfs fuse.s3fs fuse.sshfs gfs2 glusterfs gpfs lustre "  # noqa: SIM905
+    "ncpfs nfs nfs4 ocfs2 orangefs smb3 smbfs".split()
+)
+SHARED_FOLDERS: Final = frozenset({"drvfs", "fakeowner", "prl_fs", "vboxsf", "virtiofs", "vmhgfs"})
+"""A host's folder in a virtual machine. Docker Desktop's are virtiofs, fakeowner or FUSE."""
+LOCAL_FUSE: Final = frozenset({"fuse.fuse-overlayfs", "fuse.gocryptfs", "fuse.encfs"})
+"""The name of any other FUSE mount does not tell whether a network is behind it."""
+REMEDY: Final = "Move the database to a local disk (in a container, a named volume), or use PostgreSQL."
+
+
+def check_place(path: str) -> None:
+    """Raise Misconfigured for a file whose users cannot see each other's locks or logs, and warn where in doubt."""
+    path = os.path.realpath(path)
+    mounted, system = mount_of(path)
+    if mounted and Path(path).exists() and Path(path).stat().st_nlink > 1:
+        raise Misconfigured(
+            "The database file has a second name (a hard link), and SQLite would write a second log. "
+            "Remove one of the names."
+        )
+    if mounted == path:
+        raise Misconfigured(
+            "The database file is mounted by itself, so its log is not shared. Mount the folder that contains it."
+        )
+    if system in NETWORK_FILE_SYSTEMS:
+        raise Misconfigured(
+            f"The database file is on a network file system ({system}), where SQLite can lose data. {REMEDY}"
+        )
+    if doubt := doubt_about(path):
+        warn_once(f"{doubt} {REMEDY}")
+
+
+def doubt_about(path: str) -> str | None:
+    """Say why a file may get damaged where it is, or return None."""
+    _, system = mount_of(os.path.realpath(path))
+    if system in SHARED_FOLDERS or (system.partition(".")[0] == "fuse" and system not in LOCAL_FUSE):
+        return f"{path} is on a shared folder or FUSE mount ({system}), where SQLite files can get damaged."
+    return None
+
+
+def mount_of(path: str) -> tuple[str, str]:
+    """Return the mount point that a path is below, and the type of its file system. Both are empty if unknown."""
+    try:
+        lines = MOUNTINFO.read_text(errors="surrogateescape").split("\n")
+    except OSError:
+        lines = []
+    mounted, details = "", ""
+    for mount, _, system in (line.partition(" - ") for line in lines if line):
+        point = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount.split(" ")[4])
+        if len(point) >= len(mounted) and (path == point or path.startswith(f"{point.rstrip('/')}/")):
+            mounted, details = point, system  # Of several at one place, the last one covers the others.
+    # gVisor calls local folders 9p. Linux's own 9p, as under WSL or QEMU, does not have this option.
+    is_gvisor = details.startswith("9p ") and ",dcache=" in details
+    return mounted, "gvisor" if is_gvisor else details.partition(" ")[0]
