@@ -19,7 +19,7 @@ from recovery.storage import backends
 from recovery.storage.backends import sqlite_copies
 from recovery.storage.migrate import log, migrate
 from recovery.storage.schema import tables
-from recovery.storage.settings import Settings, data_folder, url_or_default
+from recovery.storage.settings import Settings, data_folder, make_data_folder, url_or_default
 from recovery.storage.transactions import Transactions
 
 R = TypeVar("R")
@@ -82,7 +82,7 @@ def restore(
         raise Misconfigured("There is no such file to restore.")
     path = Path(target.database or "").absolute()
     if path.parent == data_folder():
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_data_folder()
     if not os.access(path.parent, os.W_OK | os.X_OK):
         raise Misconfigured(f"The folder {path.parent} does not exist, or cannot be written to.")
     with tempfile.TemporaryDirectory(prefix=".recovery-", dir=path.parent) as folder:

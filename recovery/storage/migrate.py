@@ -19,7 +19,7 @@ from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
 from recovery.storage import backends, release_905cba8
 from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.schema import VERSION, tables
-from recovery.storage.settings import data_folder, url_or_default
+from recovery.storage.settings import data_folder, make_data_folder, url_or_default
 from recovery.storage.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def upgrade(url: str | sa.URL, table_prefix: str, run_revisions: Callable[[sa.Co
     """Call `run_revisions` in a transaction, while no other process upgrades this database. Return the revision."""
     url = backends.parse_url(url)
     if url.database and Path(url.database).parent == data_folder():
-        data_folder().mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_data_folder()
     wanted = tables(table_prefix)
     engine = backends.open_engine(url, create=True, pool_size=1, busy_seconds=WAIT_SECONDS)
     backend = backends.backend_of(engine)

@@ -6,6 +6,7 @@ import math
 import os
 import random
 import sys
+import tempfile
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -203,4 +204,21 @@ def data_folder() -> Path:
         parent = "~/Library/Application Support"
     else:
         parent = os.environ.get("XDG_DATA_HOME") or "~/.local/share"
-    return Path(parent).expanduser() / "recovery"
+    try:
+        return Path(parent).expanduser().absolute() / "recovery"
+    except RuntimeError:  # In a container, the user may have no home at all.
+        return Path("/nonexistent/recovery")
+
+
+def make_data_folder(name: str = "") -> Path:
+    """Create the data folder, or a folder in it, and return that. Raises Misconfigured if it cannot be written to."""
+    folder = data_folder() / name
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=folder).close()
+    except OSError as error:
+        variable = "HOME" if sys.platform == "darwin" else "XDG_DATA_HOME"
+        raise Misconfigured(
+            f"Cannot write to {folder}: {error.strerror}. Set {variable} to a folder that this user can write to."
+        ) from error
+    return folder
