@@ -34,9 +34,9 @@ GROUPS: Final = {
         "explain": ("explain:explain", ""),
     },
     "Intervene": {
-        "retry": ("tasks:retry", "Run tasks again that did not succeed."),
-        "cancel": ("tasks:cancel", "Cancel open tasks."),
-        "replay": ("tasks:replay", "Deliver dead replies again."),
+        "retry": ("actions:retry", "Run tasks again that did not succeed."),
+        "cancel": ("actions:cancel", "Cancel open tasks."),
+        "replay": ("actions:replay", "Deliver dead replies again."),
         "pause": ("status:pause", "Stop workers from claiming the tasks of a queue."),
         "unpause": ("status:unpause", "Let workers claim the tasks of a queue again."),
     },

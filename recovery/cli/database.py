@@ -13,6 +13,8 @@ import typer
 import recovery
 from recovery import Queue, RecoveryError
 from recovery.cli.options import AsJson, TablePrefix, Url, opened, shown
+from recovery.cli.progress import ProgressBar
+from recovery.cli.terminal import one_line
 from recovery.operations.doctor import Finding
 from recovery.storage.migrate import migration_sql
 from recovery.storage.settings import RETENTION_SECONDS
@@ -60,15 +62,8 @@ def purge(
     `recovery work` does this every hour. It goes slowly, because others use the database meanwhile: about a thousand
     tasks a second.
     """
-
-    def report(count: int) -> None:
-        if sys.stderr.isatty():
-            print(f"\r{count} tasks deleted", end="", file=sys.stderr, flush=True)
-
-    with opened(Queue, url, table_prefix, retention_seconds=days * DAY_SECONDS) as queue:
-        deleted = queue.purge(report)
-    if sys.stderr.isatty():
-        print(file=sys.stderr)
+    with opened(Queue, url, table_prefix, retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
+        deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))
     print(json.dumps({"deleted": deleted}) if as_json else f"{deleted} tasks deleted.")
 
 
@@ -110,7 +105,9 @@ def doctor(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False)
         findings = [Finding("error", str(error), "")]
     for finding in findings:
         repair = f"\n         {finding.command}" if finding.command else ""
-        print(json.dumps(asdict(finding)) if as_json else f"{finding.severity:<7}  {finding.sentence}{repair}")
+        print(
+            json.dumps(asdict(finding)) if as_json else f"{finding.severity:<7}  {one_line(finding.sentence)}{repair}"
+        )
     if not findings and not as_json:
         print("Nothing is wrong.", file=sys.stderr)
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))

@@ -9,7 +9,8 @@ from typing import Annotated
 import typer
 
 from recovery import Dispatched, Queue, Receiver, handlers
-from recovery.cli.options import AsJson, TablePrefix, Url, message_name, one_line, opened_when_there
+from recovery.cli.options import AsJson, TablePrefix, Url, message_name, opened_when_there
+from recovery.cli.terminal import one_line, reserve_output
 from recovery.cli.work import Once
 from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.states import DEAD, PENDING
@@ -68,6 +69,7 @@ def deliver(
             name, receiver_url = recipient or "", target
 
         def run(_: Note) -> int:
+            output = reserve_output()
             function = handlers.load(apply) if apply else None
             with (
                 opened_when_there(Queue, url, table_prefix) as queue,
@@ -78,7 +80,9 @@ def deliver(
                     receiver,
                     recipients=[name] if name else None,
                     report=lambda dispatched: print(
-                        json.dumps(asdict(dispatched)) if as_json else delivery_text(queue, dispatched), flush=True
+                        json.dumps(asdict(dispatched)) if as_json else delivery_text(queue, dispatched),
+                        file=output,
+                        flush=True,
                     ),
                 )
                 dispatcher.run(drain=drain, once=once)

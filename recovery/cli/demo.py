@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from recovery import AuthContext, Claim, Envelope, Fenced, Queue, Receipt, Receiver, Unavailable, migrate, open_engine
-from recovery.cli.options import wrapped
+from recovery.cli.terminal import wrapped
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.schema import tables
 

@@ -1,12 +1,10 @@
-"""What the commands share: options, how a database is opened, and how tasks, times and tables are shown."""
+"""What the commands share: options, how a database is opened, and how a task is found."""
 
 from __future__ import annotations
 
-import shutil
 import sys
-import textwrap
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Annotated, Any, Final, TypeVar
 
@@ -15,10 +13,11 @@ from typer.core import TyperCommand
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.cli.local_file import default_url_with_hint
-from recovery.model.canonical import REPLY_PREFIX
+from recovery.cli.terminal import one_line as one_line
+from recovery.model.canonical import REPLY_PREFIX, reply_id
 from recovery.model.fields import parse_span
 from recovery.model.suggestions import suggested, suggesting
-from recovery.operations.explain import printable
+from recovery.operations.listing import ID_CHARACTERS_MIN
 from recovery.storage.settings import default_url, is_service, url_or_default
 from recovery.storage.urls import read_url, without_secrets
 
@@ -121,10 +120,17 @@ def shown(url: str) -> str:
 
 
 def explained(queue: Queue, text: str) -> Explanation:
-    """Return the explanation of the task that somebody means, or end the command."""
+    """Return the explanation of the task with this id, message id or reply id, or end the command."""
     try:
-        return queue.explain(text.removeprefix(REPLY_PREFIX))
+        return queue.explain(text)
     except NotFound as error:
+        if text.startswith(REPLY_PREFIX) and not error.matches:
+            with suppress(NotFound):
+                explanation = queue.explain(text.removeprefix(REPLY_PREFIX))
+                if len(text) >= len(REPLY_PREFIX) + ID_CHARACTERS_MIN and reply_id(explanation.task_id).startswith(
+                    text
+                ):
+                    return explanation
         print(f"Error: {error}", file=sys.stderr)
         raise typer.Exit(1) from error
 
@@ -141,49 +147,3 @@ def age(text: str) -> float:
     if seconds is None:
         raise typer.BadParameter("Write a time like 30s, 5m, 2h, 1d or 1w.")
     return seconds
-
-
-def clock_time(seconds: float) -> str:
-    """Return a time of this computer's time zone."""
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
-
-
-def one_line(text: str | None) -> str:
-    """Return a text as a single line, with control characters shown as codes."""
-    return printable(" ".join((text or "").split()))
-
-
-def width() -> int:
-    """How wide a line may be. Without a terminal, nothing is cut."""
-    return shutil.get_terminal_size((10_000, 24)).columns
-
-
-def cut(text: str) -> str:
-    """Cut a line at the width of the terminal."""
-    return text if len(text) <= width() else f"{text[: width() - 1]}…"
-
-
-def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
-    """Return lines with aligned columns. Those in `numbers` are aligned to the right."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [
-        cut(
-            "  ".join(
-                cell.rjust(size) if number in numbers else cell.ljust(size)
-                for number, (cell, size) in enumerate(zip(row, widths, strict=True))
-            ).rstrip()
-        )
-        for row in rows
-    ]
-
-
-def wrapped(text: str) -> str:
-    """Break the lines of an explanation at the width of the terminal."""
-    wrapper = textwrap.TextWrapper(width(), subsequent_indent=" " * 12, break_long_words=False, break_on_hyphens=False)
-    return "\n".join(wrapper.fill(line) for line in text.splitlines())
-
-
-def confirmed(question: str, *, yes: bool, dry_run: bool) -> bool:
-    """Print what would happen, and ask. Without a terminal, go on."""
-    print(question, file=sys.stderr)
-    return not dry_run and (yes or not sys.stdin.isatty() or typer.confirm("Go on?"))

@@ -38,7 +38,8 @@ class ProgressBar:
     def print(self, lines: Sequence[str], file: TextIO) -> None:
         """Print lines where the bar is. The next `update` shows it below them."""
         if lines:
-            self._hide()
+            if file.isatty():
+                self._hide()
             print("\n".join(lines), file=file, flush=True)
 
     def _hide(self) -> None:

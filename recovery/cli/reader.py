@@ -90,6 +90,10 @@ class MessageReader:
                 break
             if character == ("]" if self.item else "["):
                 self.item = int(not self.item)
+            elif character in "#/`":
+                raise InvalidEnvelope(
+                    "JSON has no comments or Markdown fences. Remove the line. For plain text, use --attach."
+                )
             elif character != ",":
                 raise InvalidEnvelope(
                     f"It must be a JSON object with a payload, such as {EXAMPLE}. For plain text, use --attach."
@@ -151,6 +155,9 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
     for name in ("deadline", "run_at"):
         if isinstance(values.get(name), str):
             values[name] = _iso_time(values[name], name)
+    for name, value in message.items():
+        if type(value) is float and value.is_integer() and name in values:  # A table's export writes 3 as 3.0.
+            values[name] = int(value)
     if "message_id" not in values:
         values["message_id"] = secrets.token_hex(12)
     return Envelope(**values)

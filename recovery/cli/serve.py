@@ -15,8 +15,9 @@ from typer.main import get_command
 
 import recovery
 from recovery import Queue
-from recovery.cli.options import AsJson, TablePrefix, Url, age, clock_time, opened, opened_when_there, shown, table
+from recovery.cli.options import AsJson, DatabaseCommand, TablePrefix, Url, age, opened, opened_when_there, shown
 from recovery.cli.team import purge_job
+from recovery.cli.terminal import clock_time, table
 from recovery.cli.work import work
 from recovery.errors import Misconfigured
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
@@ -117,7 +118,7 @@ def up(
     hide_urls(url)
     options = ["--lease-seconds", str(lease_seconds), "--url", url, "--table-prefix", table_prefix, *context.args]
     work_app = typer.Typer(add_completion=False, rich_markup_mode=None)
-    work_app.command()(work)
+    work_app.command(cls=DatabaseCommand)(work)
     work_command = get_command(work_app)
     work_command.make_context("work", list(options), context)  # A wrong option ends here.
 
@@ -168,7 +169,8 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
     with opened(Queue, url, table_prefix) as queue:
         accesses = queue.tokens()
     if as_json:
-        print("\n".join(json.dumps(asdict(access)) for access in accesses))
+        for access in accesses:
+            print(json.dumps(asdict(access)))
         return
     rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON")]
     for access in accesses:

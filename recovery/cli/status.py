@@ -12,19 +12,8 @@ from typing import Annotated, Any
 import typer
 
 from recovery import Queue, QueueStatus, Task, WorkerStatus
-from recovery.cli.options import (
-    AsJson,
-    By,
-    TablePrefix,
-    Url,
-    Why,
-    cut,
-    message_name,
-    one_line,
-    opened,
-    shown,
-    table,
-)
+from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, message_name, opened, shown
+from recovery.cli.terminal import cut, one_line, table
 from recovery.model.suggestions import suggested
 from recovery.operations.explain import LATELY_SECONDS, ago
 from recovery.operations.listing import unworked

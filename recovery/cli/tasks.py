@@ -1,48 +1,34 @@
-"""The commands that find tasks, and act on one or many of them."""
+"""`recovery list` and `recovery show`."""
 
 from __future__ import annotations
 
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import asdict, replace
 from typing import Annotated
 
 import typer
+from rich.cells import cell_len
 
-from recovery import Queue, Reply, Task, WrongState
+from recovery import Queue, Task
 from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
-    By,
     TablePrefix,
     TaskId,
-    Url,
     UrlOrService,
-    Why,
-    clock_time,
-    confirmed,
-    cut,
     explained,
-    message_name,
-    one_line,
     opened,
-    table,
-    width,
-    wrapped,
 )
-from recovery.model.canonical import reply_id
+from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
 from recovery.model.filters import TaskFilter
-from recovery.model.states import DEAD, TASK_OPEN
-from recovery.model.suggestions import suggested
+from recovery.model.states import TASK_OPEN
+from recovery.model.suggestions import for_this_database
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent
-
-OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
-Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print how many there are.")]
 
 
 @with_filter
@@ -84,7 +70,7 @@ def list_tasks(
     for task, line in zip(tasks, lines, strict=True):
         error = task.reason or (task.last_error if task.state in TASK_OPEN else None)
         reason = one_line(error)
-        fits = not reason or len(line) + len(reason) + 2 <= width()
+        fits = not reason or cell_len(line + reason) + 2 <= width()
         print(f"{line}  {reason}".rstrip() if fits else f"{line}\n{cut(f'  {reason}')}")
     if limit:
         print(f"There are more: add --after {tasks[-1].task_id[:ID_CHARACTERS]}", file=sys.stderr)
@@ -116,6 +102,8 @@ def show(
             tasks = whole_chain(queue, explanation.task)
             print("\n".join([json.dumps(asdict(task)) for task in tasks] if as_json else tree(tasks)))
             return
+    # A service does not know by which URL it is called.
+    explanation = replace(explanation, next=for_this_database(explanation.next))
     print(json.dumps(asdict(explanation)) if as_json else wrapped(str(explanation)))
 
 
@@ -133,157 +121,15 @@ def tree(tasks: list[Task]) -> list[str]:
     """Draw a chain: each task below its parent or below the task that it retries, with its time and cost."""
     below = children_by_parent(tasks)
     rows = [("TASK", "QUEUE", "STATE", "TIME", "COST")]
-
-    def draw(task: Task, indent: str, branch: str) -> None:
+    stack = [(task, "", "") for task in reversed(below.get(None, []))]  # A chain can be too deep for recursion.
+    while stack:
+        task, indent, branch = stack.pop()
         name = f"retry of {task.retry_of[:8]}" if task.retry_of else task.task_id[:ID_CHARACTERS]
         seconds = (task.ended_at or time.time()) - task.received_at
         cost = task.result.get("cost_usd") if isinstance(task.result, dict) else None
-        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), f"${cost:.2f}" if cost else ""))
-        children = below.get(task.task_id, [])
+        dollars = f"${cost:.2f}" if cost and type(cost) in (int, float) else ""
+        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars))
         indent += {"": "", "├─ ": "│  ", "└─ ": "   "}[branch]
-        for number, child in enumerate(children, 1):
-            draw(child, indent, "└─ " if number == len(children) else "├─ ")
-
-    for task in below.get(None, []):
-        draw(task, "", "")
+        children = reversed(below.get(task.task_id, []))
+        stack += [(child, indent, "├─ " if number else "└─ ") for number, child in enumerate(children)]
     return table(rows)
-
-
-@with_filter
-def retry(
-    *,
-    task_id: OneTask = None,
-    wanted: TaskFilter,
-    by: By = None,
-    why: Why = None,
-    yes: Yes = False,
-    dry_run: DryRun = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
-    as_json: AsJson = False,
-) -> None:
-    """Run tasks again that failed, were cancelled or expired.
-
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --state and the other filters
-    choose all tasks that fit: recovery retry --state failed --since 1h
-    """
-    if (task_id is None) == (wanted.state is None):
-        raise typer.BadParameter("Name one task, or choose tasks with --state.")
-    with opened(Queue, url, table_prefix) as queue:
-        if task_id is not None:
-            task_ids = [explained(queue, task_id).task_id]
-        else:
-            task_ids = [task.task_id for task in found(queue, wanted)]
-            if not confirmed(f"{counted(task_ids, 'task')} {wanted.state}.", yes=yes, dry_run=dry_run):
-                return
-
-        def run_again(one: str) -> str:
-            ack = queue.retry(one, by, why)
-            name = message_name(queue, one)
-            text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}  {name}"
-            return json.dumps(asdict(ack)) if as_json else text
-
-        act(task_ids, run_again)
-
-
-@with_filter
-def cancel(
-    *,
-    task_id: OneTask = None,
-    wanted: TaskFilter,
-    by: By = None,
-    why: Why = None,
-    yes: Yes = False,
-    dry_run: DryRun = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
-    as_json: AsJson = False,
-) -> None:
-    """Cancel open tasks.
-
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --queue and the other filters
-    choose all open tasks that fit: recovery cancel --queue code
-    """
-    if (task_id is None) == (not wanted.arguments()):
-        raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
-    with opened(Queue, url, table_prefix) as queue:
-        if task_id is not None:
-            task_ids = [explained(queue, task_id).task_id]
-        else:
-            states = [wanted.state] if wanted.state else TASK_OPEN
-            task_ids = [task.task_id for one in states for task in found(queue, replace(wanted, state=one))]
-            if not confirmed(f"{counted(task_ids, 'task')} open.", yes=yes, dry_run=dry_run):
-                return
-
-        def end(one: str) -> str:
-            name = message_name(queue, one)
-            if not queue.cancel(one, by, why):
-                raise WrongState(
-                    f"The task of message {name} has already ended. See: {suggested('show', one[:ID_CHARACTERS])}"
-                )
-            return json.dumps({"task_id": one, "state": "cancelled"}) if as_json else f"cancelled  {name}"
-
-        act(task_ids, end)
-
-
-def replay(
-    *,
-    task_id: OneTask = None,
-    every: Annotated[bool, typer.Option("--all", help="Deliver all dead replies again.")] = False,
-    recipient: Annotated[str | None, typer.Option("--to", metavar="NAME", help="Only replies to this name.")] = None,
-    by: By = None,
-    why: Why = None,
-    yes: Yes = False,
-    dry_run: DryRun = False,
-    url: Url,
-    table_prefix: TablePrefix = "",
-    as_json: AsJson = False,
-) -> None:
-    """Deliver replies again that could not be delivered.
-
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --all or --to choose replies.
-    """
-    if (task_id is None) == (not every and recipient is None):
-        raise typer.BadParameter("Name one task, or choose replies with --all or --to.")
-    with opened(Queue, url, table_prefix) as queue:
-        if task_id is not None:
-            task_ids = [explained(queue, task_id).task_id]
-        else:
-            task_ids = [reply.task_id for reply in dead_replies(queue, recipient)]
-            question = f"{counted(task_ids, 'reply')} dead: not delivered after many attempts."
-            if not confirmed(question, yes=yes, dry_run=dry_run):
-                return
-
-        def deliver_again(one: str) -> str:
-            queue.replay(reply_id(one), by, why)
-            name = message_name(queue, one)
-            return json.dumps({"reply_id": reply_id(one), "state": "pending"}) if as_json else f"replayed  {name}"
-
-        act(task_ids, deliver_again)
-
-
-def dead_replies(queue: Queue, recipient: str | None) -> Iterator[Reply]:
-    """Yield all replies that were given up."""
-    after = None
-    while page := queue.replies(state=DEAD, recipient=recipient, limit=1_000, after=after):
-        yield from page
-        after = page[-1]
-
-
-def counted(items: list[str], noun: str) -> str:
-    """Return, for example, `1 task is` or `2 replies are`."""
-    if len(items) == 1:
-        return f"1 {noun} is"
-    return f"{len(items)} {noun.removesuffix('y') + 'ies' if noun.endswith('y') else noun + 's'} are"
-
-
-def act(task_ids: list[str], action: Callable[[str], str]) -> None:
-    """Do something with each task. What is refused does not stop the others, but the command then exits with 1."""
-    code = 0
-    for task_id in task_ids:
-        try:
-            print(action(task_id), flush=True)
-        except WrongState as error:
-            print(f"Error: {error}", file=sys.stderr, flush=True)
-            code = 1
-    raise typer.Exit(code)

@@ -14,17 +14,9 @@ from recovery import (
     Queue,
     Task,
 )
-from recovery.cli.options import (
-    ID_CHARACTERS,
-    AsJson,
-    TablePrefix,
-    UrlOrService,
-    explained,
-    one_line,
-    opened,
-    when_there,
-)
-from recovery.model.states import DONE
+from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, explained, opened, when_there
+from recovery.cli.terminal import harmless, one_line
+from recovery.model.states import DONE, PENDING
 from recovery.model.suggestions import suggested
 from recovery.queue import pauses
 from recovery.queue.waking import Alarm
@@ -45,16 +37,21 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
     try:
         task = end_within(NOTICE_SECONDS)
     except TimeoutError:
-        reason = when_there(lambda: queue.explain(task_id), until).next
-        if "none was seen" in reason or "paused" in reason:
-            print(f"Waiting: {reason}.", file=sys.stderr, flush=True)
-        task = end_within(timeout)
+        explanation = when_there(lambda: queue.explain(task_id), until)
+        if explanation.task.state == PENDING:
+            print(f"Waiting: {harmless(explanation.next)}", file=sys.stderr, flush=True)
+        try:
+            task = end_within(timeout)
+        except TimeoutError:
+            command = suggested("show", task_id[:ID_CHARACTERS])
+            raise TimeoutError(f"The task has not ended yet. Wait again, or see: {command}") from None
     if as_json:
         print(json.dumps(asdict(task)), flush=True)
     elif task.state == DONE:
-        print(result_text(task), flush=True)
+        # In a pipe or a file, the result is data, and stays exactly as it is.
+        print(harmless(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
         if isinstance(task.result, dict) and isinstance(task.result.get("branch"), str):
-            print(f"Branch: {task.result['branch']}", file=sys.stderr, flush=True)
+            print(f"Branch: {one_line(task.result['branch'])}", file=sys.stderr, flush=True)
     else:
         command = suggested("show", task.task_id[:ID_CHARACTERS])
         print(f"Error: The task is {task.state}: {one_line(task.reason)}. See: {command}", file=sys.stderr)
@@ -91,7 +88,9 @@ def wait(
     with opened(Queue, url, table_prefix) as queue:
         try:
             if task_id is None:
-                wait_for_work(queue, queue_name or "", timeout)
+                count = wait_for_work(queue, queue_name or "", timeout)
+                text = f"{count} waiting in {queue_name!r}"
+                print(json.dumps({"queue": queue_name, "waiting": count}) if as_json else text, flush=True)
                 return
             code = answered(queue, explained(queue, task_id).task_id, timeout, as_json=as_json)
         except TimeoutError as error:
@@ -100,8 +99,8 @@ def wait(
     raise typer.Exit(code)
 
 
-def wait_for_work(queue: Queue, name: str, timeout: float) -> None:
-    """Return when a queue has a task that can be claimed. Raises TimeoutError."""
+def wait_for_work(queue: Queue, name: str, timeout: float) -> int:
+    """Wait until a queue has tasks that can be claimed, and return their number. Raises TimeoutError."""
     until = time.monotonic() + timeout
     queue.has_open([name])  # Raises Unauthorized if nobody could see here that a task has come.
     alarm = Alarm()
@@ -110,7 +109,6 @@ def wait_for_work(queue: Queue, name: str, timeout: float) -> None:
             queues = when_there(lambda: queue.queues(with_ended=False), until)
             waiting = [one.waiting for one in queues if one.queue == name]
             if any(waiting):
-                print(f"{waiting[0]} waiting in {name!r}", flush=True)
-                return
+                return waiting[0]
             alarm.sleep(pause_seconds)
     raise TimeoutError(f"No task has come to {name!r}.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,6 +29,11 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
     words = [quoted(argument) for argument in arguments]
     looks_like_option = any(argument.startswith("-") for argument in arguments)
     return " ".join(["recovery", command, *([*flags, "--", *words] if looks_like_option else [*words, *flags])])
+
+
+def for_this_database(sentence: str) -> str:
+    """Add the options of the running command to a suggestion about one task that another process has made."""
+    return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
 
 
 def quoted(word: str) -> str:

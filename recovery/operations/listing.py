@@ -137,16 +137,16 @@ def find_task(connection: sa.Connection, settings: Settings, text: object) -> st
     inbox = settings.tables.inbox
     if not is_text_key(text):
         raise NotFound(text)
-    conditions = [inbox.c.message_id == text]
-    if len(text) >= ID_CHARACTERS_MIN:
-        # An index answers this, and not LIKE.
-        conditions.append(sa.and_(inbox.c.task_id >= text, inbox.c.task_id < text + "~"))
-    matches: Sequence[Any] = ()
-    for condition in reversed(conditions):
-        found = sa.select(inbox.c.task_id).where(condition).order_by(inbox.c.number.desc()).limit(MATCHES_MAX)
-        matches = connection.execute(found).scalars().all()
-        if matches:
-            break
+
+    def task_ids(condition: sa.ColumnElement[bool]) -> list[str]:
+        newest = sa.select(inbox.c.task_id).where(condition).order_by(inbox.c.number.desc()).limit(MATCHES_MAX)
+        return list(connection.execute(newest).scalars())
+
+    # An index answers this, and not LIKE.
+    begins_with = sa.and_(inbox.c.task_id >= text, inbox.c.task_id < text + "~")
+    matches = task_ids(begins_with) if len(text) >= ID_CHARACTERS_MIN else []
+    if matches != [text]:  # A whole id always names its task. Its first characters can also be a message id.
+        matches = list(dict.fromkeys(matches + task_ids(inbox.c.message_id == text)))[:MATCHES_MAX]
     if len(matches) != 1:
         raise NotFound(text, matches)
     return str(matches[0])

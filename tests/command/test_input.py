@@ -55,7 +55,9 @@ def test_piped_data_is_noticed_but_not_consumed(data):
 
 @on_sqlite
 def test_a_list_from_powershell(command):
-    messages = [{"to": "mail", "run_at": "2090-01-05T08:00:00.0000000+01:00", "payload": {"name": "Zoë"}}]
+    messages = [
+        {"to": "mail", "priority": 3.0, "run_at": "2090-01-05T08:00:00.0000000+01:00", "payload": {"name": "Zoë"}}
+    ]
     (command.folder / "m.json").write_text(json.dumps(messages, indent=4), encoding="utf-16", newline="\r\n")
     assert command.run("send", "--as", "me", "m.json").code == 0
     (task,) = command.run("list", "--json").json_lines()
@@ -68,6 +70,7 @@ def test_a_refusal_names_the_true_cause(command):
         b'{"payload": {"name": "Zo\xeb"}}': "not text in UTF-8",
         b'{"payload": {}, "run_at": "2030-01-05 08:00"}': "run_at has no time zone",
         b'{"payload": {}, "deadline": "05/01/2030"}': "deadline must be an ISO 8601 time",
+        b"// orders": "no comments",
         b'{"payload": {}}, "priority": 3}': "follows its closing brace",
         b'{"payload": {},\n  "priority" 3}': "at line 3, column 14",
         b'{"payload": {}, "to": "a", "queue": "b"}': "different queues",

@@ -17,7 +17,7 @@ def test_failed_tasks_run_again(command):
     assert not again["duplicate"]
     assert command.run("retry", "--state", "failed").out.count("retried") == 2
     assert command.run("list", "--state", "failed").err == "There are no such tasks.\n"
-    assert command.run("work", "--handler", "work_of:ok", "--drain").out == "done     'a'\ndone     'c'\ndone     'b'\n"
+    assert command.run("work", "--handler", "work_of:ok", "--drain").out == "done     'a'\ndone     'b'\ndone     'c'\n"
     assert "by 'me': mended" in command.run("show", first[:8]).out.replace("\n            ", " ")
     refused = command.run("retry", first)
     assert (refused.code, refused.out) == (1, "")
@@ -27,6 +27,7 @@ def test_failed_tasks_run_again(command):
 def test_cancel(command):
     """A task is cancelled by its message id. A second time, and for an unknown one, the command fails."""
     command.send(line("a"))
+    assert command.run("cancel", "a", "--dry-run").err == "1 task is pending.\n"
     assert command.run("cancel", "a", "--why", "not needed").out == "cancelled  'a'\n"
     assert "not needed" in command.run("list").out
     for unknown in ("a", "b"):

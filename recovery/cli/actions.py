@@ -1,0 +1,215 @@
+"""`recovery retry`, `cancel` and `replay`: the commands that act on one task, or on all that fit a filter."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import redirect_stdout
+from dataclasses import asdict, replace
+from typing import Annotated, Final
+
+import typer
+
+from recovery import NotFound, Queue, RecoveryError, Reply, Task, WrongState
+from recovery.cli.filters import with_filter
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    By,
+    TablePrefix,
+    Url,
+    UrlOrService,
+    Why,
+    explained,
+    message_name,
+    opened,
+)
+from recovery.cli.progress import ProgressBar
+from recovery.cli.tasks import found
+from recovery.model.canonical import reply_id
+from recovery.model.filters import TaskFilter
+from recovery.model.states import DEAD, TASK_OPEN
+from recovery.model.suggestions import suggested
+from recovery.storage.settings import is_service
+
+RETRY_BATCH: Final = 200
+"""A retry copies its payload, which can have a mebibyte."""
+
+OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
+Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print how many there are.")]
+Lines = Iterator[str | RecoveryError]
+
+
+@with_filter
+def retry(
+    *,
+    task_id: OneTask = None,
+    wanted: TaskFilter,
+    by: By = None,
+    why: Why = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    url: UrlOrService,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Run tasks again that did not succeed, the oldest first.
+
+    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --state and the other filters
+    choose all tasks that fit: recovery retry --state failed --since 1h
+    """
+    if (task_id is None) == (wanted.state is None):
+        raise typer.BadParameter("Name one task, or choose tasks with --state.")
+    with opened(Queue, url, table_prefix) as queue:
+        if task_id is not None:
+            names = named(queue, task_id, dry_run=dry_run)
+        else:
+            names = message_ids(found(queue, wanted))
+            confirm(f"{counted(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
+
+        def run_again(batch: Sequence[str]) -> Lines:
+            for old_id, ack in zip(batch, queue.retry_batch(batch, by, why), strict=True):
+                if isinstance(ack, RecoveryError):
+                    yield ack
+                    continue
+                text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}"
+                yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]!r}"
+
+        # The service commits each retry by itself, and what is committed must be printed.
+        act(list(reversed(names)), run_again, 1 if is_service(url) else RETRY_BATCH)
+
+
+@with_filter
+def cancel(
+    *,
+    task_id: OneTask = None,
+    wanted: TaskFilter,
+    by: By = None,
+    why: Why = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    url: UrlOrService,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Cancel open tasks.
+
+    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --queue and the other filters
+    choose all open tasks that fit: recovery cancel --queue code
+    """
+    if (task_id is None) == (not wanted.arguments()):
+        raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
+    with opened(Queue, url, table_prefix) as queue:
+        if task_id is not None:
+            names = named(queue, task_id, dry_run=dry_run)
+        else:
+            states = [wanted.state] if wanted.state else TASK_OPEN
+            names = message_ids(task for state in states for task in found(queue, replace(wanted, state=state)))
+            confirm(f"{counted(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
+
+        def end(batch: Sequence[str]) -> Lines:
+            (open_id,) = batch
+            if not queue.cancel(open_id, by, why):
+                command = suggested("show", open_id[:ID_CHARACTERS])
+                raise WrongState(f"The task of message {names[open_id]!r} has already ended. See: {command}")
+            yield (
+                json.dumps({"task_id": open_id, "state": "cancelled"}) if as_json else f"cancelled  {names[open_id]!r}"
+            )
+
+        act(list(names), end)
+
+
+def replay(
+    *,
+    task_id: OneTask = None,
+    every: Annotated[bool, typer.Option("--all", help="Deliver all dead replies again.")] = False,
+    recipient: Annotated[str | None, typer.Option("--to", metavar="NAME", help="Only replies to this name.")] = None,
+    by: By = None,
+    why: Why = None,
+    yes: Yes = False,
+    dry_run: DryRun = False,
+    url: Url,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Deliver replies again that could not be delivered.
+
+    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --all or --to choose replies.
+    """
+    if (task_id is None) == (not every and recipient is None):
+        raise typer.BadParameter("Name one task, or choose replies with --all or --to.")
+    with opened(Queue, url, table_prefix) as queue:
+        if task_id is not None:
+            task_ids = list(named(queue, task_id, dry_run=dry_run))
+        else:
+            task_ids = [reply.task_id for reply in dead_replies(queue, recipient)]
+            question = f"{counted(len(task_ids), 'reply')} dead: not delivered after many attempts."
+            confirm(question, yes=yes, dry_run=dry_run)
+
+        def deliver_again(batch: Sequence[str]) -> Lines:
+            (ended_id,) = batch
+            queue.replay(reply_id(ended_id), by, why)
+            name = message_name(queue, ended_id)
+            yield json.dumps({"reply_id": reply_id(ended_id), "state": "pending"}) if as_json else f"replayed  {name}"
+
+        act(task_ids, deliver_again)
+
+
+def named(queue: Queue, text: str, *, dry_run: bool) -> dict[str, str]:
+    """Return the message id of one task by its task id. A dry run ends here."""
+    task = explained(queue, text).task
+    if dry_run:
+        confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
+    return {task.task_id: task.message_id}
+
+
+def message_ids(tasks: Iterable[Task]) -> dict[str, str]:
+    """Return the message ids of tasks by their task ids, and forget their payloads."""
+    names = {}
+    with ProgressBar() as bar:
+        for task in tasks:
+            names[task.task_id] = task.message_id
+            bar.update(f"{len(names):,} found")
+    return names
+
+
+def dead_replies(queue: Queue, recipient: str | None) -> Iterator[Reply]:
+    """Yield all replies that were given up."""
+    after = None
+    while page := queue.replies(state=DEAD, recipient=recipient, limit=1_000, after=after):
+        yield from page
+        after = page[-1]
+
+
+def counted(count: int, noun: str) -> str:
+    """Return, for example, `1 task is` or `2 replies are`."""
+    if count == 1:
+        return f"1 {noun} is"
+    return f"{count} {noun.removesuffix('y') + 'ies' if noun.endswith('y') else noun + 's'} are"
+
+
+def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
+    """Print what would happen, and end the command unless the user agrees. Without a terminal, go on."""
+    print(question, file=sys.stderr)
+    with redirect_stdout(sys.stderr):
+        if dry_run or not (yes or not sys.stdin.isatty() or typer.confirm("Go on?")):
+            raise typer.Exit
+
+
+def act(task_ids: list[str], action: Callable[[Sequence[str]], Lines], batch_size: int = 1) -> None:
+    """Do something with each batch. What is refused does not stop the others, but the command then exits with 1."""
+    code = 0
+    with ProgressBar() as bar:
+        for at in range(0, len(task_ids), batch_size):
+            bar.update(f"{at:,} of {len(task_ids):,}", at, len(task_ids))
+            try:
+                lines = list(action(task_ids[at : at + batch_size]))
+            except (NotFound, WrongState) as error:
+                lines = [error]
+            errors = [f"Error: {line}" for line in lines if isinstance(line, RecoveryError)]
+            bar.print([line for line in lines if isinstance(line, str)], sys.stdout)
+            bar.print(errors, sys.stderr)
+            code |= bool(errors)
+    raise typer.Exit(code)

@@ -1,0 +1,86 @@
+"""How text gets to a terminal: harmless, whoever wrote it, and measured in cells, of which a character takes 0 to 2."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final, TextIO
+
+from rich.cells import cell_len, set_cell_size
+
+from recovery.operations.explain import printable
+
+COLUMN_CELLS_MIN: Final = 19
+"""A column is not cut below this, so that ids and times stay whole."""
+CONTINUATION: Final = " " * 12
+UNBROKEN: Final = re.compile(r"(?<=:) recovery [a-z]+\b.*| *[^ ]+")
+"""A word, or a suggested command: with a line break in it, it could not be pasted."""
+
+
+def one_line(text: str | None) -> str:
+    """Return a text as a single line, with control characters shown as codes."""
+    return printable(" ".join((text or "").split()))
+
+
+def harmless(text: str) -> str:
+    """Return a text with its lines and tabs, and all other control characters shown as codes."""
+    return re.sub(r"[^\n\t]+", lambda match: printable(match[0]), text.replace("\r\n", "\n"))
+
+
+def clock_time(seconds: float) -> str:
+    """Return a time of this computer's time zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
+
+
+def width() -> int:
+    """How wide a line may be. Without a terminal, nothing is cut."""
+    return shutil.get_terminal_size((sys.maxsize, 24)).columns
+
+
+def cut(text: str, cells_max: int | None = None) -> str:
+    """Make a line harmless, and cut it at this width, by default that of the terminal."""
+    text, cells_max = printable(text), width() if cells_max is None else cells_max
+    return text if cell_len(text) <= cells_max else f"{set_cell_size(text, cells_max - 1)}…"
+
+
+def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
+    """Return lines with aligned columns. Those in `numbers` are aligned to the right. The widest are cut to fit."""
+    # Not `rich.table`: it takes a millisecond for a row, and a list can have a hundred thousand.
+    widths = [max(cell_len(printable(text)) for text in column) for column in zip(*rows, strict=True)]
+    line_cells = width()
+    while sum(widths) + 2 * (len(widths) - 1) > line_cells and max(widths) > COLUMN_CELLS_MIN:
+        widths[widths.index(max(widths))] -= 1
+
+    def aligned(column: int, text: str) -> str:
+        cells = widths[column]
+        return text.rjust(cells) if column in numbers else set_cell_size(cut(text, cells), cells)
+
+    return [cut("  ".join(aligned(*cell) for cell in enumerate(row)).rstrip(), line_cells) for row in rows]
+
+
+def wrapped(text: str) -> str:
+    """Break the lines of an explanation at the width of the terminal."""
+    return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width()))
+
+
+def _parts(line: str, cells_max: int) -> Iterator[str]:
+    part = ""
+    for word in UNBROKEN.findall(line):
+        if part and cell_len(part + word) > cells_max:
+            yield part
+            part = CONTINUATION + word.lstrip(" ")
+        else:
+            part += word
+    yield part
+
+
+def reserve_output() -> TextIO:
+    """Return standard output for our report alone. What users' code and its programs print goes to standard error."""
+    output = os.fdopen(os.dup(1), "w", encoding=sys.stdout.encoding, errors="backslashreplace")
+    os.dup2(2, 1)
+    sys.stdout = sys.stderr
+    return output
