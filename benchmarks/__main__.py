@@ -8,22 +8,27 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
-from types import ModuleType
 
 from recovery import Misconfigured, RecoveryError
 
-from . import databases, report
+from . import databases, peers, report
 from .databases import IMAGE, Database
 from .measure import Point, Sizes
+from .peers.queues import earlier_release
 from .workers import TasksWrong
 
 SCENARIOS = {
     "contention": "worker processes that compete for the tasks of one queue",
-    "end-to-end": "one message after the other, from receive to the receipt for its reply",
+    "end-to-end": "one message at a time, from receive to its reply's receipt",
     "callers": "threads that call one queue at the same time",
-    "growth": "the same beside many other tasks",
-    "peers": "other queues for Python; needs a checkout and a package index",
+    "growth": "end-to-end beside many other tasks",
+    "peers": "the throughput of `recovery work`, beside other queues",
+    "sending": "`send` by 1 and by 32 callers, beside other queues",
+    "latency": "from `send` to an idle worker's handler, beside pgqueuer",
+    "footprint": "memory, connections and idle CPU with 1 and 1,000 slots",
+    "memory": "a worker's memory over many tasks",
 }
+ROW_KEYS = ("recovery", *dict.fromkeys(row.key for row in peers.ROWS))
 WRONG, UNUSABLE, INTERRUPTED = 1, 2, 130
 
 
@@ -55,18 +60,29 @@ def parser(prog: str) -> argparse.ArgumentParser:
     where = made.add_argument_group("databases", "Several can be measured in one run. Without any of them: --sqlite")
     where.add_argument("--url", help="your own database, sqlite:///FILE or postgresql://USER@HOST/DATABASE")
     where.add_argument("--sqlite", action="store_true", help="a temporary SQLite file")
-    where.add_argument("--embedded", action="store_true", help="a PostgreSQL server for this run; needs a checkout")
+    where.add_argument("--embedded", action="store_true", help="a PostgreSQL server for this run")
     image = f"PostgreSQL in a container (RECOVERY_POSTGRES_IMAGE, now {IMAGE})"
     where.add_argument("--container", nargs="?", const=IMAGE, metavar="IMAGE", help=image)
     sizes = made.add_argument_group("sizes")
     sizes.add_argument("--processes", type=_numbers, default=Sizes.processes, help="worker processes (1,2,4,8)")
     sizes.add_argument("--tasks", type=_number, default=Sizes.tasks, help="tasks in each measurement (%(default)s)")
     sizes.add_argument(
-        "--rows", type=_number, default=Sizes.rows, help="the most other tasks of `growth` (%(default)s)"
+        "--rows", type=_number, default=Sizes.rows, help="the most tasks of `growth` and `memory` (%(default)s)"
     )
     sizes.add_argument("--rounds", type=_number, default=1, help="repeat everything, and report medians (%(default)s)")
+    compared = made.add_argument_group("comparisons", "Other queues are installed from the package index on first use.")
+    compared.add_argument("--only", type=_row_keys, default=(), metavar="ROW,…", help=f"some of: {', '.join(ROW_KEYS)}")
+    compared.add_argument("--earlier", metavar="RELEASE", help="also measure this git revision or folder of recovery")
     made.add_argument("--out", type=Path, metavar="FOLDER", help="write reports here: Markdown, JSON and pictures")
     return made
+
+
+def _row_keys(text: str) -> tuple[str, ...]:
+    keys = tuple(text.split(","))
+    for key in keys:
+        if key not in ROW_KEYS:
+            raise argparse.ArgumentTypeError(f"{key!r} is none of {', '.join(ROW_KEYS)}")
+    return keys
 
 
 def _numbers(text: str) -> tuple[int, ...]:
@@ -81,26 +97,24 @@ def _number(text: str) -> int:
 
 def run(options: argparse.Namespace) -> None:
     """Measure every scenario on every database. The databases take turns, so that a slow minute hits all of them."""
-    sizes = Sizes(options.processes, options.tasks, options.rows)
+    if "earlier" in options.only and not options.earlier:
+        raise Misconfigured("--only earlier needs --earlier with a git revision or a folder.")
     with contextlib.ExitStack() as stack:
+        earlier = stack.enter_context(earlier_release(options.earlier)) if options.earlier else None
+        sizes = Sizes(options.processes, options.tasks, options.rows, options.only, earlier)
         chosen = open_databases(options, stack)
         conditions = report.conditions(chosen)
         for name in options.scenarios:
-            scenario = _scenario(name)
+            scenario = import_module(f".{name.replace('-', '_')}", __package__)
             points: list[Point] = []
             for _ in range(options.rounds):
                 for database in chosen:
                     points += scenario.run(database, sizes)
+            if not points:
+                raise Misconfigured(f"--only leaves no row of {name} on these databases. Add `recovery` to it.")
             if options.out:
                 report.save(options.out, name, scenario, points, conditions)
             print(report.page(name, scenario, points, conditions))
-
-
-def _scenario(name: str) -> ModuleType:
-    try:
-        return import_module(f".{name.replace('-', '_')}", __package__)
-    except ModuleNotFoundError as error:
-        raise Misconfigured(f"{name} needs a checkout of the project.") from error
 
 
 def open_databases(options: argparse.Namespace, stack: contextlib.ExitStack) -> list[Database]:

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from pathlib import Path
 from statistics import median
 from typing import Any
 
@@ -17,12 +18,22 @@ _started = time.monotonic()
 
 
 @dataclass(frozen=True)
+class Release:
+    """The sources of another release, and its name in the report."""
+
+    name: str
+    folder: Path
+
+
+@dataclass(frozen=True)
 class Sizes:
-    """How much is measured."""
+    """How much is measured, and which rows of a comparison."""
 
     processes: tuple[int, ...] = (1, 2, 4, 8)
     tasks: int = 2000
     rows: int = 100_000
+    only: tuple[str, ...] = ()
+    earlier: Release | None = None
 
 
 def say(text: str) -> None:

@@ -53,7 +53,14 @@ LINES = {
         "other_tasks", "rows", "whole_way_ms", "other tasks in the tables", "from sender to receipt, ms (median)",
         lambda state: f"Beside tasks that {'are finished' if state == 'finished' else 'wait'}",
     ),
+    "memory": Lines("queue", "tasks", "worker_mb", "tasks done", "resident memory, MB", str),
 }  # fmt: skip
+BARS = {
+    "peers": ("tasks_processed_per_second", "{queue}", "{database}: tasks processed per second"),
+    "sending": ("tasks_enqueued_per_second", "{queue}", "{database}: tasks sent per second, {callers} at a time"),
+    "latency": ("median_ms", "{queue}", "{database}: ms from send to the handler (median)"),
+    "footprint": ("command_mb", "--slots {slots}", "{database}: memory of recovery work, MB"),
+}
 
 
 def draw(name: str, points: list[Point], file: Path) -> None:
@@ -62,8 +69,8 @@ def draw(name: str, points: list[Point], file: Path) -> None:
         figure = Figure(layout="constrained")
         if name == "end-to-end":
             _stages(figure, points)
-        elif name == "peers":
-            _peers(figure, points)
+        elif name in BARS:
+            _bars(figure, points, *BARS[name])
         else:
             _lines(figure, points, LINES[name])
         figure.savefig(file, dpi=144)
@@ -76,7 +83,7 @@ def _values(points: list[Point], column: str) -> list[Any]:
 
 def _lines(figure: Figure, points: list[Point], lines: Lines) -> None:
     panels = _values(points, lines.panels)
-    figure.set_size_inches(4.8 * len(panels), 3.6)
+    figure.set_size_inches(9.6, 3.6)
     subplots = figure.subplots(1, len(panels), squeeze=False, sharey=lines.same_scale)[0]
     for axes, panel in zip(subplots, panels, strict=True):
         shown = [point for point in points if point[lines.panels] == panel]
@@ -92,7 +99,7 @@ def _lines(figure: Figure, points: list[Point], lines: Lines) -> None:
         axes.grid(axis="y")
         axes.set_xlabel(lines.x_label)
     for axes in subplots:  # only now, because panels with the same scale must all fit
-        axes.set_ylim(bottom=0)
+        axes.set_ylim(0, 1.05 * axes.get_ylim()[1])
     figure.axes[0].set_ylabel(lines.y_label)
     figure.axes[0].legend()
 
@@ -115,24 +122,24 @@ def _stages(figure: Figure, points: list[Point]) -> None:
     figure.legend(loc="outside upper center", ncols=len(STAGES))
 
 
-def _peers(figure: Figure, points: list[Point]) -> None:
-    """For each database a row of two panels: putting tasks in, and processing them."""
-    by_database = {
-        name: [point for point in points if point["database"] == name] for name in _values(points, "database")
-    }
-    heights = [len(own) + 1 for own in by_database.values()]
-    figure.set_size_inches(9.6, 0.45 * sum(heights))
-    rows = figure.subplots(len(heights), 2, squeeze=False, height_ratios=heights)
-    for row, (database, own) in zip(rows, by_database.items(), strict=True):
-        for axes, column in zip(row, ("tasks_enqueued_per_second", "tasks_processed_per_second"), strict=True):
-            ranked = sorted(own, key=lambda point: point[column])
-            colours = [OURS if point["queue"] == "recovery" else OTHERS for point in ranked]
-            bars = axes.barh([point["queue"] for point in ranked], [point[column] for point in ranked], color=colours)
-            axes.bar_label(bars, fmt="{:,.0f}", padding=3)
-            axes.margins(x=0.2)
-            axes.xaxis.set_visible(False)
-            axes.spines.bottom.set_visible(False)
-            axes.set_title(f"{database}: {column.replace('_', ' ')}", fontsize=9)
+def _bars(figure: Figure, points: list[Point], column: str, label: str, title: str) -> None:
+    """A panel for each title, and in it a bar for each label. Both are templates that a point fills."""
+    panels: dict[str, list[Point]] = {}
+    for point in points:
+        panels.setdefault(title.format_map(point), []).append(point)
+    heights = [len(own) for own in panels.values()]
+    figure.set_size_inches(8, 0.28 * sum(heights) + 0.5 * len(heights))
+    subplots = figure.subplots(len(heights), squeeze=False, sharex=True, height_ratios=heights)[:, 0]
+    for axes, (heading, own) in zip(subplots, panels.items(), strict=True):
+        ranked = sorted(own, key=lambda point: point[column])
+        values = [point[column] for point in ranked]
+        colours = [OURS if point["queue"].startswith("recovery") else OTHERS for point in ranked]
+        bars = axes.barh([label.format_map(point) for point in ranked], values, color=colours)
+        axes.bar_label(bars, fmt="{:,.0f}" if max(values) >= 100 else "{:.1f}", padding=3)
+        axes.margins(x=0.12)
+        axes.xaxis.set_visible(False)
+        axes.spines.bottom.set_visible(False)
+        axes.set_title(heading, fontsize=10, loc="left")
 
 
 def draw_timeline(progress: dict[str, list[float]], faults: dict[str, list[float]], folder: Path) -> None:

@@ -47,13 +47,14 @@ def table(points: Sequence[Point]) -> str:
     """A Markdown table with a row for each point."""
     lines = [[column.replace("_", " ") for column in points[0]]]
     lines += [["---" if isinstance(value, str) else "---:" for value in points[0].values()]]
-    lines += [[_cell(value) for value in point.values()] for point in points]
+    lines += [[cell(value) for value in point.values()] for point in points]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
-def _cell(value: object) -> str:
+def cell(value: object) -> str:
+    """A value as it stands in a table."""
     if isinstance(value, float):
-        return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
+        return f"{value:,.0f}" if value >= 100 or value.is_integer() else f"{value:.2f}"
     return f"{value:,}" if isinstance(value, int) else str(value)
 
 

@@ -1,52 +1,63 @@
-"""Measures one queue in its own environment: `driver.py ADAPTER enqueue|process TASKS` prints the seconds.
+"""Measures one queue in its own environment: `python -m driver ADAPTER ACTION OPTIONS` prints JSON lines.
 
-The URL of the database is in the environment, because other users can read the arguments of a process.
-An adapter is a module beside this one with two functions, `enqueue(url, tasks)` and `process(url, tasks)`.
+An adapter is a module beside this one with a function for each action. `enqueue` and `process` return seconds, the
+others yield results. The URL is in the environment, because other users can read the arguments of a process.
 """
 
 import asyncio
+import json
 import os
+import random
+import statistics
+import subprocess
 import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
+from pathlib import Path
+from typing import Self
 
-CALLERS = 32
+TASKS_WRONG = 3
+"""The exit code if not every task is done."""
+SECONDS_MAX = 600
+WARM_UP_TASKS = 3
+MARKS = Path("marks")
+LOG = Path("worker.log")
 CONNECTIONS = 8
 """In the pool of each queue on PostgreSQL. None was quicker with 1, 2, 4 or 32."""
 BATCH = 100
 """The most tasks that a worker may fetch at once."""
 
 
-def in_threads(call: Callable[[int], object], tasks: int) -> float:
-    """Call with each number from 32 threads, and return the seconds."""
+def in_threads(call: Callable[[int], object], tasks: int, callers: int) -> float:
+    """Call with each number from so many threads, and return the seconds."""
     numbers = iter(range(tasks))
 
     def caller(_: int) -> None:
         for number in numbers:
             call(number)
 
-    call(next(numbers))  # The first call of a process takes longer than all others.
-    with ThreadPoolExecutor(CALLERS) as pool:
+    call(-1)  # The first call of a process takes longer than all others.
+    with ThreadPoolExecutor(callers) as pool:
         started = time.perf_counter()
-        for _ in pool.map(caller, range(CALLERS)):
+        for _ in pool.map(caller, range(callers)):
             pass
         return time.perf_counter() - started
 
 
-async def in_coroutines(call: Callable[[int], Awaitable[object]], tasks: int) -> float:
-    """Await a call with each number from 32 coroutines, and return the seconds."""
+async def in_coroutines(call: Callable[[int], Awaitable[object]], tasks: int, callers: int) -> float:
+    """Await a call with each number from so many coroutines, and return the seconds."""
     numbers = iter(range(tasks))
 
     async def caller() -> None:
         for number in numbers:
             await call(number)
 
-    await call(next(numbers))  # As in `in_threads`.
+    await call(-1)  # As in `in_threads`.
     started = time.perf_counter()
-    await asyncio.gather(*(caller() for _ in range(CALLERS)))
+    await asyncio.gather(*(caller() for _ in range(callers)))
     return time.perf_counter() - started
 
 
@@ -67,8 +78,7 @@ class Progress:
 
     def wait(self, count_open: Callable[[], int]) -> float:
         """Wait until every task ran and the database has none left, and return the seconds."""
-        while self.ran < self.tasks or count_open():
-            time.sleep(0.005)
+        wait_until(lambda: self.ran >= self.tasks and not count_open())
         return time.perf_counter() - self.started
 
 
@@ -80,6 +90,75 @@ def counter(url: str, statement: str) -> Callable[[], int]:
     return lambda: int(connection.execute(statement).fetchone()[0])  # type: ignore[index]
 
 
+def wait_until(condition: Callable[[], object], every_seconds: float = 0.005) -> None:
+    """Poll until something is true. Raises TimeoutError."""
+    until = time.monotonic() + SECONDS_MAX
+    while not condition():
+        if time.monotonic() > until:
+            raise TimeoutError(f"the tasks were not done after {SECONDS_MAX} seconds")
+        time.sleep(every_seconds)
+
+
+def mark(value: float) -> None:
+    """Pass a number from a worker's process to the driver."""
+    with MARKS.open("a") as file:
+        file.write(f"{value}\n")
+
+
+def marks() -> list[float]:
+    """The numbers that the worker has passed."""
+    return [float(line) for line in MARKS.read_text().split("\n")[:-1]] if MARKS.exists() else []
+
+
+class Worker:
+    """A Python process that runs until the end of a `with` block."""
+
+    def __init__(self, *arguments: str, **variables: str) -> None:
+        with LOG.open("w") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, *arguments], env=os.environ | variables, stdout=log, stderr=log
+            )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.terminate()
+        self.process.wait(SECONDS_MAX)
+
+    def wait_until(self, condition: Callable[[], object], every_seconds: float = 0.005) -> None:
+        """Poll until something is true. Exits with the worker's last words if it ends before."""
+        wait_until(lambda: self.process.poll() is not None or condition(), every_seconds)
+        if self.process.returncode is not None:
+            sys.exit(f"The worker has ended.\n{LOG.read_text()[-2000:]}")
+
+
+def latencies(worker: Worker, send: Callable[[], object], tasks: int) -> list[dict[str, float]]:
+    """Send one task at a time to a worker whose handler marks how long each took to reach it."""
+    chance = random.Random(0)
+
+    def send_and_wait(number: int) -> None:
+        send()
+        worker.wait_until(lambda: len(marks()) > number)
+
+    for number in range(WARM_UP_TASKS + tasks):
+        send_and_wait(number)
+        time.sleep(chance.uniform(0.05, 0.15))  # At random, so that the sender is never in step with a poll.
+    seconds = marks()[WARM_UP_TASKS:]
+    return [{"median_ms": 1000 * statistics.median(seconds), "max_ms": 1000 * max(seconds)}]
+
+
+def main(adapter: str, action: str, options_json: str = "{}") -> None:
+    """Run an action, and print its results."""
+    options = json.loads(options_json)
+    results = getattr(import_module(adapter), action)(os.environ["RECOVERY_URL"], **options)
+    if action == "enqueue":
+        results = [{"callers": options["callers"], "tasks_enqueued_per_second": options["tasks"] / results}]
+    elif action == "process":
+        results = [{"tasks": options["tasks"], "tasks_processed_per_second": options["tasks"] / results}]
+    for result in results:
+        print(json.dumps(result), flush=True)
+
+
 if __name__ == "__main__":
-    adapter, action, tasks = sys.argv[1:]
-    print(getattr(import_module(adapter), action)(os.environ["RECOVERY_URL"], int(tasks)))
+    main(*sys.argv[1:])

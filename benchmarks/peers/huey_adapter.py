@@ -14,9 +14,9 @@ def prepared(url, tasks):
     return huey, task, progress
 
 
-def enqueue(url, tasks):
+def enqueue(url, tasks, callers):
     _, task, _ = prepared(url, tasks)
-    return in_threads(task, tasks)
+    return in_threads(task, tasks, callers)
 
 
 def process(url, tasks):

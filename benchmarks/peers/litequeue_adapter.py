@@ -13,9 +13,9 @@ def opened(url, synchronous):
     return queue
 
 
-def enqueue(url, tasks, synchronous=""):
+def enqueue(url, tasks, callers, synchronous=""):
     queue = opened(url, synchronous)
-    return in_threads(lambda number: queue.put(str(number)), tasks)
+    return in_threads(lambda number: queue.put(str(number)), tasks, callers)
 
 
 def process(url, tasks, synchronous=""):

@@ -20,12 +20,12 @@ def prepared(progress):
     return Task
 
 
-def enqueue(url, tasks):
+def enqueue(url, tasks, callers):
     async def run():
         pool = await Oban.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS)
         await install(pool)
         oban, task = Oban(pool=pool), prepared(Progress(tasks))
-        seconds = await in_coroutines(lambda number: oban.enqueue(task.new({"number": number})), tasks)
+        seconds = await in_coroutines(lambda number: oban.enqueue(task.new({"number": number})), tasks, callers)
         await pool.close()
         return seconds
 

@@ -11,8 +11,8 @@ def opened(url):
     return SQLiteQueue(str(Path(url.removeprefix("sqlite:///")).parent), multithreading=True)
 
 
-def enqueue(url, tasks):
-    return in_threads(opened(url).put, tasks)
+def enqueue(url, tasks, callers):
+    return in_threads(opened(url).put, tasks, callers)
 
 
 def process(url, tasks):

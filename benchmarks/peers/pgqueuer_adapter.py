@@ -1,12 +1,14 @@
-"""pgqueuer: fetches jobs in batches, over asyncpg."""
+"""pgqueuer: fetches jobs in batches, over asyncpg. It runs on uvloop, as under its own command."""
 
 import asyncio
+import time
 from contextlib import asynccontextmanager
 
 import asyncpg
-from driver import BATCH, CONNECTIONS, Progress, counter, in_coroutines
+import uvloop
+from driver import BATCH, CONNECTIONS, Progress, Worker, counter, in_coroutines, latencies, mark
 from pgqueuer import PgQueuer
-from pgqueuer.db import AsyncpgPoolDriver
+from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
 from pgqueuer.queries import Queries
 from pgqueuer.types import QueueExecutionMode
 
@@ -20,13 +22,15 @@ async def opened(url):
         yield driver
 
 
-def enqueue(url, tasks):
+def enqueue(url, tasks, callers):
     async def run():
         async with opened(url) as driver:
             queries = Queries(driver)
-            return await in_coroutines(lambda number: queries.enqueue("task", b'{"number":%d}' % number), tasks)
+            return await in_coroutines(
+                lambda number: queries.enqueue("task", b'{"number":%d}' % number), tasks, callers
+            )
 
-    return asyncio.run(run())
+    return uvloop.run(run())
 
 
 def process(url, tasks):
@@ -47,4 +51,28 @@ def process(url, tasks):
             await worker
             return seconds
 
-    return asyncio.run(run())
+    return uvloop.run(run())
+
+
+def latency(url, tasks):
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        run = runner.get_loop().run_until_complete
+        queries = Queries(AsyncpgDriver(run(asyncpg.connect(url))))
+        run(queries.install())
+        with Worker("-m", "driver", __name__, "serve") as worker:
+            return latencies(worker, lambda: run(queries.enqueue("task", b"%f" % time.monotonic())), tasks)
+
+
+def serve(url):
+    """The worker of `latency`, with the default settings."""
+
+    async def run():
+        queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(url)))
+
+        @queuer.entrypoint("task")
+        async def task(job):
+            mark(time.monotonic() - float(job.payload))
+
+        await queuer.qm.run()
+
+    uvloop.run(run())

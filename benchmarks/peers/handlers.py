@@ -1,0 +1,38 @@
+"""The handlers that `recovery work` runs in the benchmarks. They report to the driver by marks."""
+
+import asyncio
+import itertools
+import os
+import time
+from typing import Any
+
+from driver import mark  # type: ignore[import-not-found]
+
+TASKS = int(os.environ["BENCH_TASKS"])
+_numbers = itertools.count(1)
+_waiting = 0
+
+
+def function(_payload: Any) -> None:
+    """Mark the time of the first task and of the last."""
+    if next(_numbers) in (1, TASKS):
+        mark(time.monotonic())
+
+
+async def coroutine(payload: Any) -> None:
+    """The same as a coroutine."""
+    function(payload)
+
+
+async def timed(payload: Any) -> None:
+    """Mark how long the task took to get here."""
+    mark(time.monotonic() - payload["sent_at"])
+
+
+async def waiting(_payload: Any) -> None:
+    """Mark how many handlers are running, and wait a second."""
+    global _waiting
+    _waiting += 1
+    mark(_waiting)
+    await asyncio.sleep(1)
+    _waiting -= 1

@@ -1,0 +1,171 @@
+"""The queues that are compared. Each measurement runs `driver.py` in the queue's own environment and a new database."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import secrets
+import subprocess
+import sys
+import tempfile
+import zipfile
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import sqlalchemy as sa
+
+import recovery
+from recovery import Misconfigured
+
+from .. import conda
+from ..databases import Database
+from ..measure import Point, Release, Sizes, say
+from ..report import cell
+from ..workers import TasksWrong
+from .driver import TASKS_WRONG
+
+FOLDER = Path(__file__).parent
+
+
+@dataclass(frozen=True)
+class Peer:
+    """A queue: its adapter in this folder, its database if it has only one, and what is installed for it."""
+
+    adapter: str
+    backend: str = ""
+    packages: tuple[str, ...] = ()
+    python_min: tuple[int, int] = (3, 11)
+    is_earlier: bool = False
+
+
+RECOVERY = Peer("recovery_adapter")
+EARLIER = Peer("recovery_adapter", is_earlier=True)
+PGQUEUER = Peer("pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.9"))
+OBAN = Peer("oban_adapter", "postgresql", ("oban==0.7.0", "psycopg[binary]==3.3.9"), (3, 12))
+HUEY = Peer("huey_adapter", "sqlite", ("huey==3.5.5",))
+PERSIST_QUEUE = Peer("persistqueue_adapter", "sqlite", ("persist-queue==1.1.0",))
+LITEQUEUE = Peer("litequeue_adapter", "sqlite", ("litequeue==0.14",), (3, 12))
+
+
+@dataclass(frozen=True)
+class Row:
+    """A row of a report. `--only` chooses it by `key`. It gets `scale` times `--tasks`, by its speed."""
+
+    key: str
+    label: str
+    peer: Peer
+    scale: float = 1
+    options: Mapping[str, object] = field(default_factory=dict)
+
+    def is_wanted(self, database: Database, sizes: Sizes) -> bool:
+        is_chosen = not sizes.only or self.key in sizes.only or (self.peer is RECOVERY and "recovery" in sizes.only)
+        is_missing = self.peer.is_earlier and sizes.earlier is None
+        return is_chosen and not is_missing and database.url.startswith(self.peer.backend)
+
+
+def measure(rows: Iterable[Row], action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
+    """Run one action for each wanted row. Another queue that fails is left out, unless `--only` has asked for it."""
+    for row in rows:
+        if not row.is_wanted(database, sizes):
+            continue
+        label = row.label.format(earlier=sizes.earlier and sizes.earlier.name)
+        try:
+            for values in _drive(row, action, database, sizes):
+                listed = ", ".join(f"{name.replace('_', ' ')} {cell(value)}" for name, value in values.items())
+                say(f"{database.name}, {label}: {listed}")
+                yield {"database": database.name, "queue": label, **values}
+        except subprocess.CalledProcessError as error:
+            reason = (error.stderr.strip() or f"exit code {error.returncode}").splitlines()[-1]
+            if error.returncode == TASKS_WRONG:
+                raise TasksWrong(f"{label}: {reason}") from error
+            if sizes.only or not row.peer.packages:
+                raise Misconfigured(f"{label} could not be measured: {reason}") from error
+            say(f"{database.name}, {label} is left out: {reason}")
+
+
+def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
+    """The results of one run of the driver, as they come."""
+    paths = [FOLDER]
+    if not row.peer.packages:
+        paths.append(
+            sizes.earlier.folder if sizes.earlier and row.peer.is_earlier else Path(recovery.__file__).parents[1]
+        )
+    options = json.dumps({"tasks": max(2, round(sizes.tasks * row.scale)), **row.options})
+    command = [_python(row.peer), "-m", "driver", row.peer.adapter, action, options]
+    with (
+        _new_database(database) as url,
+        tempfile.TemporaryDirectory() as folder,
+        tempfile.TemporaryFile("w+") as errors,
+    ):
+        environment = os.environ | {"RECOVERY_URL": url, "PYTHONPATH": os.pathsep.join(map(str, paths))}
+        with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=errors) as driver:
+            yield from map(json.loads, driver.stdout or ())
+        if driver.returncode:
+            errors.seek(0)
+            raise subprocess.CalledProcessError(driver.returncode, command, stderr=errors.read())
+
+
+def _python(peer: Peer) -> str:
+    """The Python of a queue's environment, which is made before its first run."""
+    if not peer.packages:
+        return sys.executable
+    base = os.environ.get("RECOVERY_PEERS_PYTHON") or (
+        sys.executable if sys.version_info >= peer.python_min else conda.programs("python", "3.14") / "python"
+    )
+    folder = conda.cache_folder() / "peers" / peer.packages[0]
+    python, installed = str(folder / "bin" / "python"), folder / "installed"
+    wanted = " ".join([str(Path(base).resolve()), *peer.packages])
+    if not installed.exists() or installed.read_text() != wanted:
+        say(f"Installing {' '.join(peer.packages)}")
+        create = [str(base), "-m", "venv", "--clear", str(folder)]
+        for command in (create, [python, "-m", "pip", "install", *peer.packages]):
+            subprocess.run(command, env=os.environ | {"PYTHONPATH": ""}, capture_output=True, text=True, check=True)
+        installed.write_text(wanted)
+    return python
+
+
+@contextlib.contextmanager
+def earlier_release(name: str) -> Iterator[Release]:
+    """The sources in a folder, or those of a revision of the git repository here. Raises Misconfigured."""
+    with tempfile.TemporaryDirectory(prefix="recovery-earlier-") as unpacked:
+        if Path(name).is_dir():
+            release = Release(Path(name).resolve().name, Path(name).resolve())
+        else:
+            release = Release(name, Path(unpacked))
+            with contextlib.suppress(OSError, subprocess.CalledProcessError):
+                command = ["git", "archive", "--format=zip", "--end-of-options", name]
+                archive = subprocess.run(command, capture_output=True, check=True).stdout
+                zipfile.ZipFile(io.BytesIO(archive)).extractall(unpacked)
+        if not (release.folder / "recovery" / "__init__.py").is_file():
+            raise Misconfigured(
+                f"--earlier: {name!r} has no package `recovery`. "
+                "Name the folder of a checkout, or run this at the top of one and name a git revision."
+            )
+        yield release
+
+
+@contextlib.contextmanager
+def _new_database(database: Database) -> Iterator[str]:
+    """An empty database of its own, because the names of the peers' tables are fixed."""
+    if database.is_sqlite:
+        with database.new_file() as url:
+            yield url
+        return
+    server = sa.make_url(database.url)
+    engine = sa.create_engine(server.set(drivername="postgresql+psycopg"), isolation_level="AUTOCOMMIT")
+    name = f"bench_{secrets.token_hex(4)}"
+    with engine.connect() as connection:
+        try:
+            connection.exec_driver_sql(f"CREATE DATABASE {name}")
+        except sa.exc.ProgrammingError as error:
+            raise Misconfigured(
+                "This scenario creates databases. Give the role CREATEDB, or use --embedded."
+            ) from error
+        try:
+            yield server.set(drivername="postgresql", database=name).render_as_string(hide_password=False)
+        finally:
+            connection.exec_driver_sql(f"DROP DATABASE {name} WITH (FORCE)")
+    engine.dispose()
