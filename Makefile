@@ -93,13 +93,13 @@ BENCH := contention end-to-end callers growth --sqlite --embedded --out bench-re
 bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--help: measure something else)
 	$(BIN)/recovery bench $(BENCH)
 
-# RECOVERY_PEERS_PYTHON names Python 3.12 or later if .venv has an older one: some of the other queues need it.
 bench-peers: setup ## measure other queues beside this one
-	$(BIN)/recovery bench peers --sqlite --embedded --rounds 3 --out bench-report
+	$(BIN)/recovery bench peers sending latency --sqlite --embedded --rounds 3 --out bench-report
 
 baselines: setup ## measure again what the README shows, also in Docker, in about half an hour
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench peers --sqlite --embedded --rounds 5 --out benchmarks/baselines
+	$(BIN)/recovery bench peers sending latency --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench footprint memory --sqlite --embedded --rows 1000000 --out benchmarks/baselines
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
 # The old lock is read first, so that only what must change does; UPGRADE=1 takes the newest of everything.

@@ -29,9 +29,10 @@ def remains(url):
     return names
 
 
-def test_every_scenario_writes_its_report_and_removes_its_tables(empty_url, tmp_path_factory):
+def test_every_scenario_writes_its_report_and_removes_its_tables(empty_url, tmp_path_factory, monkeypatch):
     """A table for people, JSON for programs, and nothing left in the database."""
     folder = tmp_path_factory.mktemp("reports")
+    monkeypatch.setitem(sys.modules, "benchmarks.pictures", None)  # Drawing takes seconds; the proof does it.
     assert main([*SCENARIOS, "--url", empty_url, *SMALL, "--out", str(folder)]) == 0
     assert remains(empty_url) == []
     for name in SCENARIOS:
@@ -90,3 +91,35 @@ def test_a_database_that_cannot_be_used_is_refused(capsys):
     """The exit code is 2, and a sentence says why."""
     assert main(["contention", "--url", "mysql://nowhere/x"]) == 2
     assert "python -m benchmarks: " in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "sentence"),
+    [
+        (["--only", "earlier"], "needs --earlier"),
+        (["--earlier", "no-such-revision"], "has no package `recovery`"),
+        (["--only", "pgqueuer", "--sqlite"], "leaves no row"),
+    ],
+)
+def test_a_comparison_without_its_rows_is_refused(options, sentence, capsys):
+    """No report is better than one that lacks what was asked for."""
+    assert main(["peers", *options]) == 2
+    assert sentence in capsys.readouterr().err
+
+
+def test_the_earlier_release_is_what_runs(tmp_path, capsys):
+    """If it cannot run, the installed release is not measured under its name."""
+    (tmp_path / "recovery").mkdir()
+    (tmp_path / "recovery" / "__init__.py").write_text("raise SystemExit('this is the earlier one')")
+    assert main(["peers", "--only", "earlier", "--earlier", str(tmp_path)]) == 2
+    assert "could not be measured: this is the earlier one" in capsys.readouterr().err
+
+
+@pytest.mark.proof
+def test_the_real_worker_is_measured(empty_url, tmp_path):
+    """Every scenario that runs the command has its rows, and sees the worker's connections."""
+    rows = {"peers": 4, "sending": 2, "latency": 1, "footprint": 2, "memory": 10}
+    assert main([*rows, "--url", empty_url, "--only", "recovery", *SMALL, "--out", str(tmp_path)]) == 0
+    points = {name: json.loads((tmp_path / f"{name}.json").read_text())["points"] for name in rows}
+    assert {name: len(points[name]) for name in rows} == rows
+    assert all(1 <= point["connections"] <= 5 for point in points["footprint"])

@@ -30,7 +30,7 @@ def test_what_is_imported_is_installed_and_nothing_else():
     imported = set(re.findall(r"^ *(?:from|import) (\w+)", code, re.MULTILINE)) & installed.keys() - {"recovery"}
     packages = [{package.lower().replace("-", "_") for package in installed[name]} & required for name in imported]
     assert all(packages), imported
-    assert set().union(*packages) == required
+    assert set().union(*packages) | {"aiosqlite"} == required  # SQLAlchemy imports that driver.
 
 
 def test_make_lists_its_targets():
