@@ -30,7 +30,7 @@ from recovery.model.fields import TIME
 from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.messages import Access, QueueStatus
 from recovery.model.options import describe_options
-from recovery.model.states import DEAD, FAILED, PENDING, TASK_ENDED, TASK_OPEN
+from recovery.model.states import DEAD, FAILED, HOP_LIMIT, PENDING, TASK_ENDED, TASK_OPEN
 from recovery.operations.explain import LATELY_SECONDS, ago
 from recovery.operations.listing import children_by_parent, unworked
 
@@ -174,6 +174,7 @@ class Page:
         }
         if not (access.operates or task.sender == access.name):
             can = dict.fromkeys(can, False)
+        can["retry"] &= access.operates or task.state != HOP_LIMIT
         children = children_by_parent(chain)
         tree: dict[str, Any] = {"children": children, "top": children.get(None, [])}
         texts: dict[str, Any] = {"payload": lines_of(task.payload), "result": lines_of(task.result)}

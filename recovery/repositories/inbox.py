@@ -21,6 +21,7 @@ from recovery.model.options import EXPIRES_IN_MAX as EXPIRES_IN_MAX
 from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
 from recovery.model.validation import checked_int, checked_text, encoded_json
 from recovery.repositories.base import Repository
+from recovery.repositories.journal import BUDGET
 from recovery.repositories.outbox import OutboxRepository
 from recovery.storage import topics
 from recovery.storage.backends.sql import server_time
@@ -126,12 +127,17 @@ class InboxRepository(Repository):
 
     def _beyond_budget(self, messages: Sequence[tuple[int, NewMessage]]) -> set[int]:
         """Return the numbers of new messages for which their chain has no room (clause 6.2)."""
-        inbox, most = self.tables.inbox, self.settings.chain_tasks_max
+        inbox, journal, most = self.tables.inbox, self.tables.journal, self.settings.chain_tasks_max
         beyond: set[int] = set()
         children = [message for _, message in messages if message.parent is not None and not message.is_retry]
         for root in {message.place()["root"] for message in children}:
-            later = sa.select(inbox.c.number).where(inbox.c.root == root).order_by(inbox.c.number).offset(most - 1)
-            beyond.update(self.connection.execute(later).scalars())  # The root itself is the first one.
+            renewed = sa.select(sa.func.max(journal.c.fence)).where(
+                journal.c.number == root, journal.c.subject == BUDGET
+            )
+            first = sa.func.coalesce(renewed.scalar_subquery(), 0)  # This task, or the root, counts too.
+            # With "+ 0", the database finds the rows by their root, and not by their numbers.
+            later = sa.select(inbox.c.number).where(inbox.c.root == root, inbox.c.number + 0 > first)
+            beyond.update(self.connection.execute(later.order_by(inbox.c.number + 0).offset(most - 1)).scalars())
         return beyond
 
     def _check_duplicates(self, messages: Sequence[NewMessage]) -> None:
@@ -260,7 +266,7 @@ def retried(row: Any, expires_in: float) -> NewMessage:
         sender=row.sender,
         message_id=retry_message_id(row.task_id, row.message_id),
         payload=row.payload,
-        hops=row.hops,
+        hops=0 if row.state == states.HOP_LIMIT else row.hops,
         queue=row.queue,
         reply_to=row.reply_to,
         expires_in=expires_in,

@@ -6,7 +6,7 @@ claim; `explain` puts both together.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Any, Final
 
@@ -22,6 +22,8 @@ CANCEL: Final = "cancel"
 RETRY: Final = "retry"
 REPLAY: Final = "replay"
 """Subjects of entries. The last three say who has done this, and why."""
+BUDGET: Final = "budget"
+"""An entry of a root: the budget of its chain begins again at the task whose number is in `fence`."""
 DATABASE: Final = "database"
 """The subject of entries with the number 0: tasks were deleted, or a copy was restored."""
 UPGRADE: Final = "upgrade"
@@ -87,6 +89,15 @@ class JournalRepository(Repository):
             for row in rows
         ]
         self.insert(self.tables.journal, entries)
+
+    def add_budgets(self, retries: Iterable[Any]) -> None:
+        """Let the budget of each chain begin again at a retry, given as its stored row."""
+        unused = {"attempt": 0, "owner": "", "reason": ""}
+        entries = [
+            {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
+            for row in retries
+        ]
+        self.insert(self.tables.journal, [entry | unused for entry in entries])
 
     def is_retained(self, seconds: float) -> bool:
         """Whether all rows count as younger than this. The age of those of release 905cba8 begins at the upgrade."""

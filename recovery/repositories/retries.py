@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
-from recovery.errors import NotFound, RecoveryError, WrongState
+from recovery.errors import NotFound, RecoveryError, Unauthorized, WrongState
 from recovery.model import states
 from recovery.model.canonical import own_message_id, retry_id
-from recovery.model.messages import Ack, Actor
+from recovery.model.messages import Ack, Actor, AuthContext
 from recovery.model.validation import checked_seconds, is_text_key, safe_text
 from recovery.repositories.base import among_parameter, is_among
 from recovery.repositories.inbox import EXPIRES_IN_MAX, STORED, InboxRepository, retried
@@ -30,6 +30,7 @@ def retry_tasks(
     if overdue := {row.number: row for row in latest.values() if tasks.is_overdue(row)}:
         tasks.update_overdue(list(overdue.values()))
         latest = lock_latest(tasks, task_ids)
+    is_operator = not isinstance(by, AuthContext) or by.principal in tasks.settings.operators
     ended: dict[str, Any] = {}
     outcomes: list[Ack | RecoveryError] = []
     for task_id in task_ids:
@@ -38,9 +39,11 @@ def retry_tasks(
             outcomes.append(NotFound(task_id))
         elif row.state in states.TASK_OPEN:
             outcomes.append(Ack(STORED, row.task_id, duplicate=True))
-        elif row.state in (states.DONE, states.HOP_LIMIT):
+        elif row.state == states.DONE:
             name = own_message_id(row.message_id)
             outcomes.append(WrongState(f"Message {name!r} cannot be retried: its task is {row.state}."))
+        elif row.state == states.HOP_LIMIT and not is_operator:
+            raise Unauthorized("The task has reached the hop or chain limit. Only an operator may retry it.")
         else:
             outcomes.append(Ack(STORED, retry_id(row.sender, row.task_id), duplicate=row.task_id in ended))
             ended[row.task_id] = row
@@ -69,6 +72,8 @@ def _create_retries(
     reason = None if why is None else safe_text(why)
     JournalRepository(tasks.connection, tasks.settings).add_actions(RETRY, rows, by, reason)
     InboxRepository(tasks.connection, tasks.settings).receive(list(messages.values()))
+    if renewed := [messages[row.number].task_id for row in rows if row.state == states.HOP_LIMIT]:
+        JournalRepository(tasks.connection, tasks.settings).add_budgets(tasks.stored_batch(renewed).values())
     _copy_checkpoints(tasks, {number: message.task_id for number, message in messages.items()})
 
 

@@ -255,14 +255,12 @@ def test_5_8_retry_does_the_work_again(queue, state):
 
 
 def test_5_8_what_cannot_be_retried(queue, unchanged):
-    """A task that is done, came through too many agents, or is unknown; and a deadline that is out of bounds."""
+    """A task that is done or unknown, and a deadline that is out of bounds."""
     done = end_as(queue, "done")
-    far = queue.receive(envelope("far", hops=4), AUTH).task_id
     failed = end_as(queue, "failed", "m-2")
     with unchanged():
-        for task_id in (done, far):
-            with pytest.raises(WrongState):
-                queue.retry(task_id)
+        with pytest.raises(WrongState):
+            queue.retry(done)
         with pytest.raises(NotFound):
             queue.retry("0" * 64)
         for expires_in in (0, 31_622_401, "1"):

@@ -26,7 +26,8 @@ class Operating(MethodsBase):
 
         The new task can be claimed at once, and has the same payload, queue, priority and attempts. `expires_in` is the
         time until its deadline, in seconds. If it is already open, nothing is changed, and `duplicate` is true. Raises
-        NotFound for an unknown id, and WrongState if the task is done or came through too many agents.
+        NotFound for an unknown id, and WrongState if the task is done. One that reached the hop or chain limit gets a
+        fresh budget, for which an `AuthContext` must be that of an operator.
         """
         return self._runner.write(lambda connection: self._tasks(connection).retry(task_id, by, why, expires_in))
 
