@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from recovery.app import App
 from recovery.compat import paths as _paths
 from recovery.compat.methods import Settlement
 from recovery.errors import (
@@ -22,6 +23,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
+from recovery.handlers import Finish, Later, Permanent
 from recovery.model.messages import (
     SENDER,
     Access,
@@ -40,6 +42,7 @@ from recovery.model.messages import (
     Transition,
     Unsettled,
     Verdict,
+    WorkerPause,
     WorkerStatus,
 )
 from recovery.operations.doctor import Finding
@@ -65,6 +68,7 @@ __all__ = [
     "SENDER",
     "Access",
     "Ack",
+    "App",
     "AsyncQueue",
     "AsyncReceiver",
     "AuthContext",
@@ -80,9 +84,11 @@ __all__ = [
     "Explanation",
     "Fenced",
     "Finding",
+    "Finish",
     "InboxRepository",
     "InvalidEnvelope",
     "JournalRepository",
+    "Later",
     "ManualClock",
     "Message",
     "Misconfigured",
@@ -90,6 +96,7 @@ __all__ = [
     "OutboxRepository",
     "Overloaded",
     "PayloadCollision",
+    "Permanent",
     "Queue",
     "QueueStatus",
     "ReadOnly",
@@ -110,6 +117,7 @@ __all__ = [
     "Unavailable",
     "Unsettled",
     "Verdict",
+    "WorkerPause",
     "WorkerStatus",
     "WrongState",
     "migrate",

@@ -12,13 +12,15 @@ import sys
 import sysconfig
 import traceback
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from recovery.errors import Misconfigured
 from recovery.model.messages import Claim, Message
-from recovery.model.validation import safe_text
+from recovery.model.validation import checked_delay, safe_text
 from recovery.storage.backends import is_database_error
 
 Handler = Callable[..., Any]
@@ -32,17 +34,51 @@ class Finish:
     then: Sequence[Message] = ()
 
 
+class RunningAttempt(Protocol):
+    """What a handler may know of its own attempt."""
+
+    claim: Claim
+
+    def should_stop(self) -> bool: ...
+
+    def take_interruption(self) -> bool: ...
+
+
+current: ContextVar[RunningAttempt | None] = ContextVar("recovery.attempt", default=None)
+only_attempt: RunningAttempt | None = None
+"""The attempt of a worker with one slot. Threads that its handler starts do not inherit `current`."""
 must_end: Callable[[], bool] | None = None
-"""Answers `should_stop`. The worker of this process sets it."""
+"""Answers `should_stop` outside of any attempt. The worker of this process sets it."""
+claim: Claim | None
+"""The latest claim on the task of the handler that reads this."""
+
+
+def __getattr__(name: str) -> Claim | None:
+    if name != "claim":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    attempt = current.get() or only_attempt
+    return None if attempt is None else attempt.claim
 
 
 def should_stop() -> bool:
     """Whether the handler that asks should end: its worker stops, its claim was lost, or it took too long."""
-    return must_end is not None and must_end()
+    attempt = current.get() or only_attempt
+    return attempt.should_stop() if attempt is not None else must_end is not None and must_end()
 
 
-claim: Claim | None = None
-"""The claim on the task in hand. The worker of this process replaces it with each renewal."""
+def raise_if_interrupted() -> None:
+    """Raise Stopped if the handler must end now. Call it in long loops: nothing else can interrupt a thread."""
+    attempt = current.get()
+    if attempt is not None and attempt.take_interruption():
+        raise Stopped
+
+
+class Later(Exception):
+    """Raise this in a handler to run its task again after `seconds`. The attempt does not count."""
+
+    def __init__(self, seconds: float, why: str = "delayed by its handler") -> None:
+        super().__init__(why)
+        self.seconds = checked_delay(seconds, "seconds")
 
 
 class Failed(Exception):
@@ -58,7 +94,17 @@ class Failed(Exception):
 
 
 class Postponed(Exception):
-    """The task cannot be done now, for a reason that holds for all tasks. It is given back, and the worker pauses."""
+    """Raise this if no task of the queue can be done now. The task is released, and the worker pauses the queue.
+
+    The pause lasts for `seconds`, by default a minute. `began=False` says that the task's work has not begun.
+    """
+
+    seconds: float | None = None
+    began = True
+
+    def __init__(self, *reason: object, seconds: float | None = None, began: bool = True) -> None:
+        super().__init__(*reason)
+        self.seconds, self.began = None if seconds is None else float(seconds), began
 
 
 class Permanent(Exception):
@@ -77,8 +123,8 @@ def load(name: str) -> Handler:
     try:
         handler: Handler = pkgutil.resolve_name(name)
     except (Exception, SystemExit) as error:  # The module may raise anything while it is imported.
-        reason = str(error) if isinstance(error, ImportError | AttributeError) else origin(error)
-        raise Misconfigured(f"The handler {name} cannot be loaded: {reason}.") from error
+        reason = str(error) if isinstance(error, ImportError | AttributeError | Misconfigured) else origin(error)
+        raise Misconfigured(f"The handler {name} cannot be loaded: {reason.rstrip('.')}.") from error
     return handler
 
 
@@ -96,8 +142,7 @@ def wants_claim(handler: Handler) -> bool:
 def origin(error: BaseException) -> str:
     """The class of an exception and the last line of the user's code, but not its text, which may be secret."""
     frames = traceback.extract_tb(error.__traceback__)
-    libraries = {str(Path(path).resolve()) for path in sysconfig.get_paths().values()}
-    theirs = [frame for frame in frames if not (_is_ours(frame) or frame.filename.startswith((*libraries, "<")))]
+    theirs = [frame for frame in frames if is_users_file(frame.filename)]
     if isinstance(error, SyntaxError) and error.filename and not error.filename.startswith("<"):
         return f"{type(error).__name__} at {Path(error.filename).name}:{error.lineno}"
     frame = (theirs or frames)[-1]
@@ -119,6 +164,17 @@ def trace(error: BaseException) -> str:
         lines = traceback.format_list(frames)
         parts.append(f"Traceback (most recent call last):\n{''.join(lines)}{type(cause).__name__}\n")
     return "\nwhich led to:\n\n".join(reversed(parts))
+
+
+def is_users_file(name: str) -> bool:
+    """Whether a file of code belongs to the user's program, and not to Python, a library or recovery."""
+    return not name.startswith(_library_folders())
+
+
+@cache
+def _library_folders() -> tuple[str, ...]:
+    folders = [Path(path).resolve() for name, path in sysconfig.get_paths().items() if name != "data"]
+    return ("<", *(f"{folder}/" for folder in (*folders, Path(__file__).parent)))
 
 
 def _is_ours(frame: traceback.FrameSummary) -> bool:

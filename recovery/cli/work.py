@@ -11,23 +11,37 @@ import typer
 from recovery import Queue, handlers
 from recovery.agents.agent import AgentHandler
 from recovery.agents.command import CommandHandler
+from recovery.app import SLOTS_MAX, App
 from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
+from recovery.errors import Misconfigured
 from recovery.model.messages import DEFAULT_QUEUES
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
+from recovery.worker import FAILURES_MAX
 from recovery.worker.processes import Processes
 
 GRACE_SECONDS: Final = 5.0
 
 Program = Annotated[list[str] | None, typer.Argument(metavar="-- PROGRAM ARGUMENTS", hidden=True)]
 HandlerName = Annotated[
-    str | None,
+    list[str] | None,
     typer.Option(
         "--handler",
         metavar="MODULE:FUNCTION",
         help="The function that gets the payload and returns the result. The module may be in the current folder.",
     ),
 ]
+AppName = Annotated[
+    list[str] | None,
+    typer.Option("--app", metavar="MODULE:NAME", help="A recovery.App, with a handler for each queue."),
+]
+SlotCount = Annotated[
+    int, typer.Option(min=1, max=SLOTS_MAX, metavar="NUMBER", help="How many tasks each process runs at once.")
+]
+PauseAfter = Annotated[
+    int, typer.Option(min=0, metavar="NUMBER", help="Pause a queue after so many failures in a row. 0: never.")
+]
+Reload = Annotated[bool, typer.Option("--reload", help="Restart when your code changes.")]
 AgentName = Annotated[
     str | None, typer.Option("--agent", metavar="NAME", help="Start claude, codex or grok for each task.")
 ]
@@ -81,6 +95,7 @@ def work(
     *,
     program: Program = None,
     handler: HandlerName = None,
+    app: AppName = None,
     agent: AgentName = None,
     instructions: Instructions = None,
     folder: Folder = None,
@@ -89,7 +104,10 @@ def work(
     to: Targets = None,
     queues: QueueNames = None,
     concurrency: Concurrency = 1,
+    slots: SlotCount = 1,
     timeout: Timeout = None,
+    pause_after: PauseAfter = FAILURES_MAX,
+    reload: Reload = False,
     grace: Grace = GRACE_SECONDS,
     drain: Drain = False,
     once: Once = False,
@@ -110,14 +128,22 @@ def work(
     After Ctrl-C or SIGTERM, no task is claimed any more. A handler that runs may go on for --grace seconds. Then it is
     interrupted, and another worker can claim its task at once. What handlers print goes to standard error.
     """
-    if (handler is not None) + (agent is not None) + (bool(program) and agent is None) != 1:
-        raise typer.BadParameter("Name a function with --handler, an agent with --agent, or a program after --.")
+    if bool(handler) + bool(app) + (agent is not None or bool(program)) != 1:
+        raise typer.BadParameter(
+            "Name a function with --handler, an App with --app, an agent with --agent, or a program after --."
+        )
+    if len(set(handler or app or ())) > 1:
+        raise typer.BadParameter(
+            "A worker takes one --handler or --app. For a handler per queue, register them all in one recovery.App."
+        )
     place: dict[str, Any] = {"folder": folder, "repository": worktree}
     rules = "" if instructions is None else instructions.read_text()
 
-    def make_handler(queue: Queue) -> handlers.Handler:
-        if handler is not None:
-            return handlers.load(handler)
+    def make_handler(queue: Queue) -> handlers.Handler | App:
+        if app:
+            return load_app(app[0])
+        if handler:
+            return handlers.load(handler[0])
         if agent is not None:
             return AgentHandler(queue, agent, program or [], instructions=rules, sends_to=to or (), **place)
         return CommandHandler(queue, program or [])
@@ -125,7 +151,10 @@ def work(
     hide_urls(url)
     team = Team(
         handler=make_handler,
-        queues=tuple(queues or DEFAULT_QUEUES),
+        queues=tuple(queues) if queues else None,
+        slots=slots,
+        pause_after=pause_after,
+        reload=reload,
         concurrency=concurrency,
         timeout_seconds=timeout,
         grace_seconds=grace,
@@ -138,6 +167,22 @@ def work(
         as_json=as_json,
     )
     if not (drain or once):
-        print(f"Waiting for tasks of {', '.join(team.queues)} in {shown(url)}", file=sys.stderr, flush=True)
+        print(
+            f"Waiting for tasks of {', '.join(queues or app or DEFAULT_QUEUES)} in {shown(url)}",
+            file=sys.stderr,
+            flush=True,
+        )
     code = Processes(team.jobs(metrics_address), grace_seconds=grace, once=once).run()
     raise typer.Exit(code or int(drain and team.has_failed[0]))
+
+
+def load_app(name: str) -> App:
+    """Import the App `MODULE:NAME`. Raises Misconfigured."""
+    if ":" not in name:
+        raise Misconfigured("An App is written as MODULE:NAME, for example shop:app.")
+    app: object = handlers.load(name)
+    if not isinstance(app, App):
+        raise Misconfigured(
+            f"{name} is a {type(app).__name__}. --app needs a recovery.App; --handler takes a function."
+        )
+    return app

@@ -17,6 +17,7 @@ from starlette.routing import Route
 
 from recovery.compat.fields import current_dict, current_fields
 from recovery.errors import RecoveryError
+from recovery.http.exchange import pauses_of, run_exchange
 from recovery.http.openapi import document
 from recovery.http.problems import UNKNOWN, Answer, Problem, problem_of
 from recovery.http.requests import (
@@ -77,6 +78,7 @@ class Api:
             "/queues": {"GET": self.list_queues},
             "/queues/{queue}/claim": {"POST": self.claim},
             "/queues/{queue}/claimable": {"GET": self.list_claimable},
+            "/exchanges": {"POST": self.exchange},
             "/workers/{worker}": {"PUT": self.note_worker, "DELETE": self.forget_worker},
             **{f"/claims/{verb}": {"POST": partial(self.use_claim, verb)} for verb in VERBS},
         }
@@ -279,12 +281,20 @@ class Api:
             return Answer({name: getattr(answer, name) for name in ("task_id", "owner", "fence", "lease_until")})
         return Answer({"state": answer})
 
+    async def exchange(self, request: Request, access: Access) -> Response:
+        """Renew claims, end attempts and claim tasks, in one transaction."""
+        body = await read_json(request, {})
+        return Answer(await self._call(run_exchange, self._service.queue_of(access), body, access))
+
     async def note_worker(self, request: Request, access: Access) -> Response:
         """Say that a worker is alive."""
-        queues = member(await read_json(request, {}), "queues", list, [])
+        body = await read_json(request, {})
+        queues = member(body, "queues", list, [])
         check_may_work(queues, access)
         worker = checked_text(request.path_params["worker"], "worker")
-        await self._call(self._service.queue.note_worker, owner_prefix(access) + worker, queues)
+        await self._call(
+            self._service.queue.note_worker, owner_prefix(access) + worker, queues, pauses=pauses_of(body, access)
+        )
         return Response(status_code=204)
 
     async def forget_worker(self, request: Request, access: Access) -> Response:
@@ -332,7 +342,7 @@ def finish(queue: Queue, claim: Claim, body: dict[str, Any], access: Access) -> 
 def fail(queue: Queue, claim: Claim, body: dict[str, Any], _: Access) -> str:
     """End a failed attempt."""
     reason = member(body, "reason", str, "no reason given")
-    return queue.fail(claim, reason, retryable=member(body, "retryable", bool, default=True))
+    return queue.fail(claim, reason, retryable=member(body, "retryable", bool, default=True), delay=body.get("delay"))
 
 
 def checkpoint(queue: Queue, claim: Claim, body: dict[str, Any], _: Access) -> str:
@@ -347,5 +357,7 @@ VERBS: Final[dict[str, Callable[[Queue, Claim, dict[str, Any], Access], Claim | 
     "checkpoint": checkpoint,
     "finish": finish,
     "fail": fail,
-    "release": lambda queue, claim, body, _: queue.release(claim, began=member(body, "began", bool, default=True)),
+    "release": lambda queue, claim, body, _: queue.release(
+        claim, began=member(body, "began", bool, default=True), delay=body.get("delay")
+    ),
 }

@@ -9,6 +9,7 @@ from typing import Any, Final, get_args, get_origin, get_type_hints
 from recovery.compat.fields import current_fields
 from recovery.http.requests import WAIT_SECONDS_MAX
 from recovery.model import options
+from recovery.model.exchange import Action, Exchanged
 from recovery.model.fields import TEXT_KEY
 from recovery.model.filters import CRITERIA
 from recovery.model.messages import Access, Claim, QueueStatus, Task
@@ -65,6 +66,9 @@ MEANINGS: Final = {
 LIMIT: Final = "By default, 100. A page has fewer if the tasks are large. The last one is empty."
 USED: Final = {"task_id": KEY, "owner": KEY, "fence": {"type": "integer"}}
 STATE: Final = {"state": {"enum": list(TASK_STATES)}}
+DELAY: Final = {
+    "delay": {"type": ["number", "null"], "minimum": 0, "description": "Seconds until it is claimable again."}
+}
 USES: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "renew": ("Start a new lease.", {}),
     "resume": ("Renew a claim whose lease has ended, unless another worker has the task.", {}),
@@ -82,11 +86,11 @@ USES: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     ),
     "fail": (
         "End a failed attempt.",
-        {"reason": TEXT, "retryable": BOOLEAN | {"description": "false: another attempt would fail, too."}},
+        {"reason": TEXT, "retryable": BOOLEAN | {"description": "false: another attempt would fail, too."}} | DELAY,
     ),
     "release": (
         "Give the task back. The attempt does not count.",
-        {"began": BOOLEAN | {"description": "false: the work has never begun."}},
+        {"began": BOOLEAN | {"description": "false: the work has never begun."}} | DELAY,
     ),
 }
 
@@ -142,6 +146,7 @@ def schemas() -> dict[str, Any]:
         "Explanation": fields(explanation),
         "Claim": schema_of(Claim),
         "UsedClaim": fields(USED),
+        **exchange_schemas(),
         "Queue": schema_of(QueueStatus),
         "Token": fields(schema_of(Access)["properties"] | settings),
         "Problem": fields(
@@ -153,6 +158,27 @@ def schemas() -> dict[str, Any]:
                 "identity": TEXT | {"description": "The message id that is taken."},
             },
         ),
+    }
+
+
+def exchange_schemas() -> dict[str, Any]:
+    """Describe what a worker with many slots sends and gets."""
+    names = {"type": "array", "items": KEY}
+    options = {name: schema for action in Action for name, schema in USES[action][1].items()}
+    options["isolate"] = BOOLEAN | {"description": "true: its process has died, so it must run alone next time."}
+    exchange = {
+        "worker": KEY,
+        "updates": list_of("Update"),
+        "demands": list_of("Demand"),
+        "isolated_from": names | {"description": "Where to look for a task that must run alone."},
+        "is_idle": BOOLEAN | {"description": "true: claim such a task, in place of the demands."},
+    }
+    return {
+        "Update": fields({"claim": ref("UsedClaim"), "action": {"enum": list(map(str, Action))}}, options),
+        "Demand": fields({"queues": names | {"minItems": 1}, "limit": INTEGER | {"minimum": 1, "maximum": BATCH_MAX}}),
+        "Exchange": fields({}, exchange),
+        "Exchanged": fields(schema_of(Exchanged)["properties"] | {"claims": list_of("Claim")}),
+        "Pause": fields({"queue": KEY}, {"reason": TEXT, "until": {"type": ["number", "null"]}}),
     }
 
 
@@ -278,11 +304,18 @@ def paths() -> dict[str, Any]:
                 (queue, also, wait),
             )
         },
+        "/exchanges": {
+            "post": operation(
+                "Renew claims, end attempts and claim tasks, in one transaction.",
+                {"200": ("The state of each task, or `lost`, or `locked`: send that update again.", ref("Exchanged"))},
+                exchange_schemas()["Exchange"],
+            )
+        },
         "/workers/{worker}": {
             "put": operation(
                 "Say once a minute that a worker is alive, while it has a long task.",
                 {"204": ("It is noted.", None)},
-                fields({"queues": {"type": "array", "items": KEY, "minItems": 1}}),
+                fields({"queues": {"type": "array", "items": KEY, "minItems": 1}}, {"pauses": list_of("Pause")}),
                 (worker,),
             ),
             "delete": operation("Say that a worker has ended.", {"204": ("It is noted.", None)}, None, (worker,)),

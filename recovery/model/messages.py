@@ -105,6 +105,7 @@ class Claim:
     message_id: str = ""
     queue: str = DEFAULT_QUEUE
     checkpoint: Any = field(default=None, repr=False, hash=False)
+    available_at: float = field(default=0.0, repr=False, compare=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +259,15 @@ class Reconciled:
 
 
 @dataclass(frozen=True, slots=True)
+class WorkerPause:
+    """A queue that one worker has paused by itself, and why. Without `until`, it lasts until the worker restarts."""
+
+    queue: str
+    reason: str
+    until: float | None
+
+
+@dataclass(frozen=True, slots=True)
 class WorkerStatus:
     """A worker of the last hour: when it was last seen, and the ids of the tasks that it has claimed."""
 
@@ -265,6 +275,7 @@ class WorkerStatus:
     queues: tuple[str, ...]
     seen_at: float
     claims: tuple[str, ...]
+    pauses: tuple[WorkerPause, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,6 +97,11 @@ def checked_seconds(
     return value + 0.0
 
 
+def checked_delay(value: object, field: str = "delay") -> float:
+    """Return the seconds by which a claimed task is put off: up to 366 days. Raises InvalidEnvelope."""
+    return checked_seconds(value, field, 0.0, 366 * 86_400.0)
+
+
 def encoded_json(value: object, field: str, bytes_max: int) -> str:
     """Return the canonical JSON of a value that keeps clauses 2.3 and 2.4. Raises InvalidEnvelope."""
     _check_json(value, field, bytes_max)

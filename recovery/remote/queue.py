@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import fields, replace
+from dataclasses import asdict, fields, replace
 from typing import Any, Final
 from urllib.parse import parse_qs, urlencode
 
@@ -16,6 +16,7 @@ import sqlalchemy as sa
 
 from recovery.compat.deprecation import takes_settle
 from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized, WrongState
+from recovery.model.exchange import Exchange, Exchanged, Update
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import (
     DEFAULT_QUEUES,
@@ -26,9 +27,11 @@ from recovery.model.messages import (
     Message,
     QueueStatus,
     Task,
+    WorkerPause,
 )
 from recovery.model.states import TASK_ENDED
 from recovery.model.validation import (
+    checked_delay,
     checked_names,
     checked_seconds,
     checked_text,
@@ -143,11 +146,23 @@ class RemoteQueue(Queue):
         messages = [_following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
         self._use("finish", claim, repeatable=True, result=result, then=messages)
 
-    def fail(self, claim: Claim, reason: object, *, retryable: bool = True) -> str:
-        return str(self._use("fail", claim, reason=safe_text(reason), retryable=retryable)["state"])
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
+        return str(
+            self._use("fail", claim, reason=safe_text(reason), retryable=retryable, **_delay_body(delay))["state"]
+        )
 
-    def release(self, claim: Claim, *, began: bool = True) -> str:
-        return str(self._use("release", claim, began=began)["state"])
+    def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
+        return str(self._use("release", claim, began=began, **_delay_body(delay))["state"])
+
+    def _exchange(self, exchange: Exchange) -> Exchanged:
+        body = {
+            "worker": _worker(exchange.owner),
+            "updates": [_update_body(update) for update in exchange.updates],
+            "demands": [asdict(demand) for demand in exchange.demands],
+            "isolated_from": exchange.isolated_from,
+            "is_idle": exchange.is_idle,
+        }
+        return from_json(Exchanged, self._call("POST", "/exchanges", body))
 
     def _use(self, verb: str, claim: Claim, *, repeatable: bool = False, **more: Any) -> Any:
         body = {"claim": _claim_body(claim), **more}
@@ -248,8 +263,13 @@ class RemoteQueue(Queue):
         listed = self.queues(with_ended=False)
         return any(one.waiting + one.later + one.running for one in listed if one.queue in names)
 
-    def note_worker(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> None:
-        self._call("PUT", f"/workers/{in_path(_worker(owner))}", {"queues": checked_names(queues, "queues")})
+    def note_worker(
+        self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, pauses: Sequence[WorkerPause] | None = None
+    ) -> None:
+        body: dict[str, Any] = {"queues": checked_names(queues, "queues")}
+        if pauses is not None:
+            body["pauses"] = [asdict(pause) for pause in pauses]
+        self._call("PUT", f"/workers/{in_path(_worker(owner))}", body)
 
     def forget_worker(self, owner: str) -> None:
         self._call("DELETE", f"/workers/{in_path(_worker(owner))}")
@@ -297,3 +317,17 @@ def _following_body(message: NewMessage) -> dict[str, Any]:
 
 def _renewed(claim: Claim, answer: dict[str, Any]) -> Claim:
     return replace(claim, **{field.name: answer[field.name] for field in fields(Claim) if field.name in answer})
+
+
+def _delay_body(delay: float | None) -> dict[str, Any]:
+    return {} if delay is None else {"delay": checked_delay(delay)}
+
+
+def _update_body(update: Update) -> dict[str, Any]:
+    body = {
+        field.name: getattr(update, field.name)
+        for field in fields(Update)
+        if getattr(update, field.name) != field.default
+    }
+    then = [_following_body(message) for message in update.then]
+    return body | {"claim": _claim_body(update.claim), "result": json.loads(update.result), "then": then}

@@ -53,13 +53,14 @@ class LeaseRepository(Repository):
         """End overdue rows, or make them pending again."""
         raise NotImplementedError
 
-    def lock(self, task_ids: Iterable[object]) -> dict[str, Any]:
+    def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, Any]:
         """Lock the rows of some tasks, and return them by task id. Each has the time after the lock as `now`."""
         known = [task_id for task_id in task_ids if is_text_key(task_id)]
         if not known:
             return {}
         rows = self.execute(
-            _lock_rows(self.tables, self.table, is_one=len(known) == 1), **among_parameter("task_ids", known)
+            _lock_rows(self.tables, self.table, is_one=len(known) == 1, skip_locked=skip_locked),
+            **among_parameter("task_ids", known),
         )
         return {row.task_id: row for row in rows}
 
@@ -159,7 +160,7 @@ def fenced(claim: Claim | Delivery, reason: str, row: Any) -> Fenced:
 
 
 @cache
-def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool) -> sa.Select[Any]:
+def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bool) -> sa.Select[Any]:
     inbox = tables.inbox
     message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
@@ -170,7 +171,7 @@ def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool) -> sa.Select[An
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
         rows = sa.select(*ids, *_decisive(table)).where(is_any(table.c.number, numbers))
     # In one order, so that two batches never wait for each other.
-    return _with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True))
+    return _with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True, skip_locked=skip_locked))
 
 
 @cache

@@ -12,6 +12,7 @@ from recovery.model import states
 from recovery.model.canonical import own_message_id, retried_task_id
 from recovery.model.messages import Claim, Task
 from recovery.model.options import STORED_OPTIONS
+from recovery.repositories.base import is_among
 from recovery.repositories.leases import claimable_rows
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables
@@ -22,13 +23,35 @@ CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.
 @cache
 def claimable_tasks(tables: Tables) -> sa.Select[Any]:
     """Lock the tasks of the queue `:queue` that come first, with their messages."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
     order = (tasks.c.priority.desc(), tasks.c.available_at)
     queue = sa.bindparam("queue", type_=sa.Text)
     is_paused = sa.exists(sa.select(tables.pauses.c.queue).where(tables.pauses.c.queue == queue).correlate(None))
+    may_share = sa.or_(sa.bindparam("with_isolated", True, sa.Boolean), tasks.c.isolated_at.is_(None))
     rows = claimable_rows(
-        tasks, states.TASK_OPEN, order, tasks.c.queue == queue, tasks.c.deadline > NOW_ONCE, sa.not_(is_paused)
+        tasks,
+        states.TASK_OPEN,
+        order,
+        tasks.c.queue == queue,
+        tasks.c.deadline > NOW_ONCE,
+        sa.not_(is_paused),
+        may_share,
     )
+    return _with_messages(tables, rows)
+
+
+@cache
+def isolated_tasks(tables: Tables) -> sa.Select[Any]:
+    """Lock the first tasks of `:queues` that must run alone, with their messages."""
+    tasks = tables.tasks
+    queue: Any = tasks.c.queue.concat("")  # An expression keeps the planners off the index of all claimable tasks.
+    is_wanted = is_among(queue, "queues", is_one=False) & ~sa.exists().where(tables.pauses.c.queue == tasks.c.queue)
+    conditions = (tasks.c.isolated_at.is_not(None), is_wanted, tasks.c.deadline > NOW_ONCE)
+    return _with_messages(tables, claimable_rows(tasks, states.TASK_OPEN, (tasks.c.isolated_at,), *conditions))
+
+
+def _with_messages(tables: Tables, rows: sa.Subquery) -> sa.Select[Any]:
+    inbox = tables.inbox
     names = ("number", "queue", "priority", "available_at", "deadline", "reply_to", "fence", "attempts")
     checkpoints = tables.checkpoints
     message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id, inbox.c.payload, checkpoints.c.data)
@@ -42,7 +65,7 @@ def as_claim(row: Any, owner: str, lease_until: float, payload: Any) -> Claim:
     """Return the claim on a row that was just claimed."""
     checkpoint = None if row.data is None else json.loads(row.data)
     message = (row.sender, own_message_id(row.message_id), row.queue, checkpoint)
-    options = {name: getattr(row, name) for name in CLAIMED_OPTIONS}
+    options = {name: getattr(row, name) for name in ("available_at", *CLAIMED_OPTIONS)}
     return Claim(
         row.task_id, owner, row.fence + 1, row.attempts + 1, payload, lease_until, row.deadline, *message, **options
     )

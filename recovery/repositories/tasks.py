@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -14,6 +15,7 @@ from recovery.model.canonical import canonical_json, retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Ack, Actor, AuthContext, Claim, Task, Verdict
 from recovery.model.validation import (
     BATCH_MAX,
+    checked_delay,
     checked_int,
     checked_names,
     checked_text,
@@ -32,7 +34,15 @@ from recovery.repositories.journal import CANCEL, TASK, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, fenced
 from recovery.repositories.outbox import OutboxRepository
 from recovery.repositories.retries import lock_latest, retry_tasks
-from recovery.repositories.task_rows import UNREADABLE, as_claim, as_task, claimable_tasks, decoded, stored_tasks
+from recovery.repositories.task_rows import (
+    UNREADABLE,
+    as_claim,
+    as_task,
+    claimable_tasks,
+    decoded,
+    isolated_tasks,
+    stored_tasks,
+)
 from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
 
@@ -56,22 +66,35 @@ class TaskRepository(LeaseRepository):
     def is_late(self, row: Any) -> bool:
         return bool(row.state in states.TASK_OPEN and row.deadline <= row.now)
 
-    def claim_batch(self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES) -> list[Claim]:
+    def claim_batch(
+        self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, with_isolated: bool = True
+    ) -> list[Claim]:
         """Claim the tasks that come first."""
         checked_text(owner, "owner")
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
-        while rows := self.lock_first(limit, [{"queue": queue} for queue in queues]):
+        while rows := self.lock_first(limit, [{"queue": queue, "with_isolated": with_isolated} for queue in queues]):
             # Each queue is in order already. This merges them.
             rows = sorted(rows, key=lambda row: (-row.priority, row.available_at, row.number))[:limit]
-            payloads = {row.number: decoded(row.payload) for row in rows}
-            unreadable = [row for row in rows if payloads[row.number] is UNREADABLE]
-            self._end_with_reason(states.FAILED, unreadable, states.PAYLOAD_UNREADABLE)
-            rows = [row for row in rows if payloads[row.number] is not UNREADABLE]
-            if rows:
-                until = self.claim_rows(rows, owner, self.settings.lease_seconds, resumes=0)
-                return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
+            if claims := self.claim_locked(rows, owner):
+                return claims
         return []
+
+    def lock_isolated(self, queues: Sequence[str]) -> Sequence[Any]:
+        """Lock the first claimable task that must run alone, if there is one."""
+        names = json.dumps(checked_names(queues, "queues"))
+        return self.execute(isolated_tasks(self.tables), queues=names, limit=1, even_if_overdue=True).all()
+
+    def claim_locked(self, rows: Sequence[Any], owner: str) -> list[Claim]:
+        """Claim locked rows. Those whose payload cannot be read fail."""
+        payloads = {row.number: decoded(row.payload) for row in rows}
+        unreadable = [row for row in rows if payloads[row.number] is UNREADABLE]
+        self._end_with_reason(states.FAILED, unreadable, states.PAYLOAD_UNREADABLE)
+        rows = [row for row in rows if payloads[row.number] is not UNREADABLE]
+        if not rows:
+            return []
+        until = self.claim_rows(rows, owner, self.settings.lease_seconds, resumes=0)
+        return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
 
     def renew(self, claim: Claim) -> Claim:
         """Start a new lease."""
@@ -86,15 +109,23 @@ class TaskRepository(LeaseRepository):
         reason = self._resume_refusal(row, claim)
         if reason is not None:
             raise fenced(claim, reason, row)
+        return replace(claim, fence=row.fence + 1, lease_until=self.resume_row(row))
+
+    def resume_row(self, row: Any) -> float:
+        """Give a locked row the next fence, and return the end of its new lease."""
         if row.state == states.RUNNING:  # Otherwise the end of the lease is in the journal already.
             has_ended = row.lease_until <= row.now
             journal = JournalRepository(self.connection, self.settings)
             kind = Kind.LEASE_EXPIRED if has_ended else Kind.RESUMED
             journal.add(self.subject, [row], states.LEASE_EXPIRED if has_ended else states.RESUMED, kind=kind)
-        lease_until = row.now + self.settings.lease_seconds
+        lease_until: float = row.now + self.settings.lease_seconds
         running: dict[str, Any] = {"state": states.RUNNING, "claimed_at": row.now, "lease_until": lease_until}
         self.update(self.table, [row], increment=("fence", "resumes"), **running)
-        return replace(claim, fence=row.fence + 1, lease_until=lease_until)
+        return lease_until
+
+    def is_last_attempt(self, row: Any, claim: Claim) -> bool:
+        """Whether a claim belongs to the row's last attempt, which may have been resumed since."""
+        return bool(row.owner == claim.owner and row.fence - row.resumes <= claim.fence <= row.fence)
 
     def _resume_refusal(self, row: Any, claim: Claim) -> str | None:
         """Say why a claim cannot be resumed (clause 4.4), or None if it can."""
@@ -104,7 +135,7 @@ class TaskRepository(LeaseRepository):
             return f"the task is {row.state}"
         if self.is_late(row):
             return "the deadline has passed"
-        if row.owner != claim.owner or not row.fence - row.resumes <= claim.fence <= row.fence:
+        if not self.is_last_attempt(row, claim):
             if row.state == states.PENDING:
                 return "the task was given back"
             return f"{row.owner!r} has since claimed the task"
@@ -118,8 +149,14 @@ class TaskRepository(LeaseRepository):
     def receive_child(self, message: NewMessage, claim: Claim) -> Ack:
         """Store a message that was sent while the claimed task is worked on."""
         self.lock_valid(checked_claim(claim).task_id, claim)
-        child = make_child(message, self.stored(claim.task_id))
-        return InboxRepository(self.connection, self.settings).receive([child])[0]
+        return self.send_following(claim.task_id, [message])[0]
+
+    def send_following(self, task_id: str, then: Sequence[NewMessage]) -> list[Ack]:
+        """Store messages as the children of a locked task."""
+        parent = self.stored(task_id)
+        return InboxRepository(self.connection, self.settings).receive(
+            [make_child(message, parent) for message in then]
+        )
 
     def finish_then(self, claim: Claim, result: str, then: Sequence[NewMessage]) -> Verdict:
         """End a task as done, and send the messages that follow from it."""
@@ -176,28 +213,40 @@ class TaskRepository(LeaseRepository):
         stored = self.stored(claim.task_id)
         return stored.result == result and self._has_sent(stored, then)
 
-    def fail(self, claim: Claim, reason: object, *, retryable: bool = True) -> str:
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
         """End an attempt that failed. Return the new state."""
         text = safe_text(reason)
-        row = self.lock_valid(checked_claim(claim).task_id, claim)
-        available_at = row.now + self.settings.backoff_seconds(row.attempts)
+        return self.fail_row(
+            self.lock_valid(checked_claim(claim).task_id, claim), text, retryable=retryable, delay=delay
+        )
+
+    def fail_row(self, row: Any, text: str, *, retryable: bool, delay: float | None, **values: Any) -> str:
+        """Make a running task pending after the delay or the backoff, unless it has failed for good."""
+        available_at = row.now + (
+            self.settings.backoff_seconds(row.attempts) if delay is None else checked_delay(delay)
+        )
         if retryable and row.attempts < row.max_attempts and available_at < row.deadline:
-            self.give_back([row], available_at, text, resumes=NOT_RESUMABLE)
+            self.give_back([row], available_at, text, resumes=NOT_RESUMABLE, **values)
             return states.PENDING
         return self._end_with_reason(states.FAILED, [row], text)
 
-    def release(self, claim: Claim, *, began: bool = True) -> str:
+    def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
         """Give a task back. Return the new state."""
         if type(began) is not bool:
             raise InvalidEnvelope("began must be True or False.", field="began")
-        return self.release_row(self.lock_valid(checked_claim(claim).task_id, claim), states.RELEASED, began=began)
+        row = self.lock_valid(checked_claim(claim).task_id, claim)
+        return self.release_row(row, states.RELEASED, began=began, delay=delay)
 
-    def release_row(self, row: Any, reason: str, *, began: bool = True, **values: Any) -> str:
+    def release_row(
+        self, row: Any, reason: str, *, began: bool = True, delay: float | None = None, **values: Any
+    ) -> str:
         """Make a running task pending, without counting the attempt. One that may run only once has failed."""
+        available_at = row.now if delay is None else row.now + checked_delay(delay)
         if began and row.max_attempts == 1:
+            self.update(self.table, [row], last_error=reason)
             return self._end_with_reason(states.FAILED, [row], states.ATTEMPTS_EXHAUSTED)
         self.give_back(
-            [row], row.now, reason, Kind.RELEASED, attempts=row.attempts - 1, resumes=NOT_RESUMABLE, **values
+            [row], available_at, reason, Kind.RELEASED, attempts=row.attempts - 1, resumes=NOT_RESUMABLE, **values
         )
         return states.PENDING
 
@@ -242,6 +291,9 @@ class TaskRepository(LeaseRepository):
         again = [row for row in lost if row.attempts < row.max_attempts]
         if again:
             self.give_back(again, max(row.now for row in again), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
+            # If a whole machine dies of one task, nobody is left to say so. Its neighbours keep their last attempt.
+            last_chance = [row for row in again if row.attempts + 1 == row.max_attempts]
+            self.update(self.table, last_chance, isolated_at=again[0].now)
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
         """Return a task or, if it was retried, its latest retry, as soon as that has ended. Changes nothing."""

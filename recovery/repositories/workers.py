@@ -9,8 +9,9 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.model.messages import WorkerStatus
-from recovery.model.validation import checked_names, checked_text, safe_text
+from recovery.errors import InvalidEnvelope
+from recovery.model.messages import WorkerPause, WorkerStatus
+from recovery.model.validation import NAMES_MAX, checked_names, checked_text, checked_time, safe_text
 from recovery.repositories.base import Repository
 from recovery.storage import topics
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -23,9 +24,11 @@ SEEN_SECONDS: Final = 3_600.0
 class WorkerRepository(Repository):
     """Notes workers, and pauses queues."""
 
-    def note(self, owner: str, queues: Sequence[str]) -> None:
-        """Say that a worker is alive."""
+    def note(self, owner: str, queues: Sequence[str], pauses: Sequence[WorkerPause] | None = None) -> None:
+        """Say that a worker is alive. Without `pauses`, those that it has reported stay."""
         row = {"owner": checked_text(owner, "owner"), "queues": json.dumps(checked_names(queues, "queues"))}
+        if pauses is not None:
+            row["pauses"] = _encoded_pauses(pauses)
         self.replace_row(self.tables.workers, "owner", row | {"seen_at": NOW})
 
     def seen(self) -> list[WorkerStatus]:
@@ -40,9 +43,15 @@ class WorkerRepository(Repository):
         claims = defaultdict(list)
         for row in sorted(self.execute(claimed), key=lambda row: row.number):  # SQLite would sort by reading all tasks.
             claims[row.owner].append(row.task_id)
-        lately = sa.select(workers).where(workers.c.seen_at > NOW_ONCE - SEEN_SECONDS).order_by(workers.c.owner)
+        lately = (
+            sa.select(workers, NOW.label("now"))
+            .where(workers.c.seen_at > NOW_ONCE - SEEN_SECONDS)
+            .order_by(workers.c.owner)
+        )
         return [
-            WorkerStatus(row.owner, tuple(json.loads(row.queues)), row.seen_at, tuple(claims[row.owner]))
+            WorkerStatus(
+                row.owner, tuple(json.loads(row.queues)), row.seen_at, tuple(claims[row.owner]), _current_pauses(row)
+            )
             for row in self.execute(lately)
         ]
 
@@ -77,3 +86,18 @@ class WorkerRepository(Repository):
 def _paused(row: Any) -> str:
     by = f"paused by {row.owner}" if row.owner else "paused"
     return f"{by}: {row.reason}" if row.reason else by
+
+
+def _encoded_pauses(pauses: Sequence[WorkerPause]) -> str:
+    if len(pauses) > NAMES_MAX or not all(isinstance(pause, WorkerPause) for pause in pauses):
+        raise InvalidEnvelope(f"pauses must be a list of up to {NAMES_MAX} pauses.", field="pauses", limit=NAMES_MAX)
+    encoded = []
+    for pause in pauses:
+        until = None if pause.until is None else checked_time(pause.until, "until")
+        encoded.append({"queue": checked_text(pause.queue, "queue"), "reason": safe_text(pause.reason), "until": until})
+    return json.dumps(encoded)
+
+
+def _current_pauses(row: Any) -> tuple[WorkerPause, ...]:
+    pauses = (WorkerPause(pause["queue"], pause["reason"], pause["until"]) for pause in json.loads(row.pauses or "[]"))
+    return tuple(pause for pause in pauses if pause.until is None or pause.until > row.now)

@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0003"
+VERSION: Final = "0004"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -110,6 +110,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     """The state of the work on each message. `reply_to` is empty if the sender wants no reply.
 
     `resumes` counts how often the last claim was resumed, and is -1 if it cannot be resumed any more.
+    `isolated_at` is set if its process has died, so that its next attempt must run alone.
     """
     table = sa.Table(
         f"{prefix}tasks",
@@ -123,12 +124,17 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         sa.Column("reply_to", Key),
         sa.Column("resumes", sa.Integer, nullable=False, server_default=sa.text("0")),
         *_lease_columns(journal),
+        sa.Column("isolated_at", Seconds),
         *_lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED),
         sa.CheckConstraint("attempts <= max_attempts", name="attempts"),
     )
     claimable = (table.c.queue, table.c.priority.desc(), table.c.available_at, table.c.number)
     _index(table, "claimable", claimable, states.PENDING)
     _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_OPEN)  # PostgreSQL wants the parentheses.
+    where = sa.text("state = 'pending' AND isolated_at IS NOT NULL")
+    sa.Index(
+        f"ix_{table.name}_isolated", table.c.isolated_at, table.c.number, postgresql_where=where, sqlite_where=where
+    )
     return table
 
 
@@ -222,13 +228,14 @@ def _tokens(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _workers(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The workers, and when each was last seen. `queues` is a JSON list."""
+    """The workers, and when each was last seen. `queues` and `pauses` are JSON lists."""
     return sa.Table(
         f"{prefix}workers",
         metadata,
         sa.Column("owner", Key, primary_key=True),
         sa.Column("queues", sa.Text, nullable=False),
         sa.Column("seen_at", Seconds, nullable=False),
+        sa.Column("pauses", sa.Text),
     )
 
 

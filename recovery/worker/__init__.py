@@ -1,5 +1,9 @@
 """What runs for months: the worker, the dispatcher, their processes, metrics and traces."""
 
-from recovery.worker.worker import FAILURES_MAX, LOST, NOTE_SECONDS, PAUSES, RELEASED, Outcome, Worker
+from recovery.model.exchange import LOST
+from recovery.model.states import RELEASED
+from recovery.worker.attempt import Outcome
+from recovery.worker.slots import FAILURES_MAX, PAUSES
+from recovery.worker.worker import NOTE_SECONDS, Worker
 
 __all__ = ["FAILURES_MAX", "LOST", "NOTE_SECONDS", "PAUSES", "RELEASED", "Outcome", "Worker"]

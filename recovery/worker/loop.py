@@ -15,7 +15,7 @@ from typing import Final
 from recovery.errors import Busy, CommitUnknown, ReadOnly, RecoveryError, Unavailable
 from recovery.storage.clock import ManualClock
 
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 PAUSE_SECONDS: Final = 1.0
 """How long to wait when there was nothing to do, or when the database did not answer."""
 STEP_SECONDS: Final = 0.1
@@ -23,6 +23,11 @@ STEP_SECONDS: Final = 0.1
 NO_ANSWER: Final = (Busy, Unavailable, CommitUnknown, ReadOnly)
 
 logger = logging.getLogger("recovery")
+
+
+def stop_signals() -> list[signal.Signals]:
+    """Return the signals that stop a loop. SIGHUP and SIGQUIT keep a meaning that nohup or the program gave them."""
+    return [*SIGNALS[:2], *(number for number in SIGNALS[2:] if signal.getsignal(number) is signal.SIG_DFL)]
 
 
 class Loop:
@@ -118,7 +123,7 @@ class Loop:
         if threading.current_thread() is not threading.main_thread():  # Only that one receives signals.
             yield
             return
-        previous = {number: signal.signal(number, self._on_signal) for number in SIGNALS}
+        previous = {number: signal.signal(number, self._on_signal) for number in stop_signals()}
         try:
             yield
         finally:
@@ -147,7 +152,7 @@ def _after_fork() -> None:
 def _after_fork_in_child() -> None:
     """Remove the signal handlers of the loop: a process that a task's handler has forked must end at a signal."""
     for number in SIGNALS:
-        if getattr(signal.getsignal(number), "__func__", None) is Loop._on_signal:
+        if isinstance(getattr(signal.getsignal(number), "__self__", None), Loop):
             signal.signal(number, signal.SIG_DFL)
     _after_fork()
 

@@ -1,31 +1,93 @@
-"""Metrics for Prometheus. They are read from the database whenever Prometheus asks."""
+"""Metrics for Prometheus. Counts are read from the database when it asks, and attempts come from the workers."""
 
 from __future__ import annotations
 
+import fcntl
+import os
+import sys
+import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from errno import EADDRINUSE
+from typing import Any, Final
 
 from recovery.errors import Misconfigured
 from recovery.queue import Queue
+from recovery.remote import RemoteQueue
+from recovery.worker.attempt import Kind, Outcome
+from recovery.worker.loop import PAUSE_SECONDS, logger
+from recovery.worker.processes import write_lines
+
+BUCKETS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600, 21_600)
 
 
-def serve(open_queue: Callable[[], Queue], address: str) -> int:
+class AttemptPipe:
+    """Carries outcomes from the worker processes to the one that serves the metrics. Create it before they fork."""
+
+    def __init__(self) -> None:
+        self._read_end, self._write_end = os.pipe()
+        os.set_blocking(self._write_end, False)
+        if sys.platform == "linux":
+            with suppress(OSError):
+                fcntl.fcntl(self._write_end, fcntl.F_SETPIPE_SZ, 1 << 20)
+
+    def send(self, outcomes: Sequence[Outcome]) -> None:
+        """Pass outcomes on. If the pipe is full they are dropped, because work must not wait for metrics."""
+        lines = (f"{end.queue}\t{end.kind}\t{end.waited_seconds}\t{end.ran_seconds}\n".encode() for end in outcomes)
+        with suppress(BlockingIOError):
+            write_lines(self._write_end, lines)
+
+    def count_into(self, registry: Any) -> None:
+        """Count what arrives, for ever."""
+        from prometheus_client import Counter, Histogram
+
+        attempts = Counter("recovery_attempts", "Attempts by outcome.", ["queue", "outcome"], registry=registry)
+        texts = {"waiting": "From claimable to claimed.", "running": "From the claim to the end of the handler."}
+        histograms = [
+            Histogram(f"recovery_{name}_seconds", text, ["queue"], buckets=BUCKETS_SECONDS, registry=registry)
+            for name, text in texts.items()
+        ]
+        for line in os.fdopen(self._read_end, "rb"):
+            with suppress(ValueError):  # The process before this one has died in the middle of a line.
+                queue, kind, waited, ran = line[:-1].decode().split("\t")
+                attempts.labels(queue, Kind(kind).value).inc()
+                for histogram, seconds in zip(histograms, (waited, ran), strict=True):
+                    if seconds != "None":
+                        histogram.labels(queue).observe(float(seconds))
+
+
+def serve(open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None) -> int:
     """Serve metrics on `PORT` of this computer, or on `HOST:PORT`, for ever."""
     try:
-        from prometheus_client import CollectorRegistry, start_http_server
+        from prometheus_client import CollectorRegistry
     except ImportError as error:
         raise Misconfigured("Metrics need an extra: install recovery[metrics].") from error
-    host, _, port = address.rpartition(":")
+    registry = CollectorRegistry()
+    if attempts is not None:
+        threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
     with open_queue() as queue:
-        registry = CollectorRegistry()
-        registry.register(_Collector(queue))
-        try:
-            _, thread = start_http_server(int(port), addr=host or "127.0.0.1", registry=registry)
-        except (OSError, OverflowError, ValueError) as error:
-            raise Misconfigured(f"The metrics cannot be served on {address}: write PORT or HOST:PORT.") from error
-        thread.join()
+        if not isinstance(queue, RemoteQueue):  # A token cannot count the whole database.
+            registry.register(_Collector(queue))
+        if not _serve_unless_taken(address, registry):
+            logger.warning("The metrics port %s is in use. This worker serves its metrics once it is free.", address)
+            while not _serve_unless_taken(address, registry):
+                time.sleep(PAUSE_SECONDS)
     return 0
+
+
+def _serve_unless_taken(address: str, registry: Any) -> bool:
+    from prometheus_client import start_http_server
+
+    host, _, port = address.rpartition(":")
+    try:
+        _, thread = start_http_server(int(port), addr=host or "127.0.0.1", registry=registry)
+    except (OSError, OverflowError, ValueError) as error:
+        if getattr(error, "errno", None) == EADDRINUSE:
+            return False
+        raise Misconfigured(f"The metrics cannot be served on {address}: write PORT or HOST:PORT.") from error
+    thread.join()
+    return True
 
 
 class _Collector:

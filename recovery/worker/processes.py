@@ -7,21 +7,24 @@ notice at once that the pipe from it has ended, and kill themselves.
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import mmap
 import os
+import select
 import signal
+import struct
 import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from recovery.errors import Misconfigured, RecoveryError
-from recovery.worker.loop import SIGNALS
+from recovery.worker.loop import SIGNALS, stop_signals
 
 LOOK_SECONDS: Final = 0.05
 RESTART_SECONDS: Final = 1.0
@@ -31,24 +34,48 @@ LAST_SECONDS: Final = 2.0
 """How long it may take to give tasks back after a second signal."""
 UNUSABLE: Final = 78
 """The exit code for a database or an option that cannot be used: to start again would not help."""
+REPLACE: Final = 75
+"""The exit code of a process that wants a new one to take over."""
 NOTE_BYTES: Final = 4_096
+LENGTH: Final = struct.Struct("=I")
 
 
 class Note:
-    """A few bytes that a process leaves behind, whatever ends it."""
+    """Bytes that a process leaves behind, whatever ends it."""
 
-    def __init__(self) -> None:
-        self._memory = mmap.mmap(-1, NOTE_BYTES)  # Shared with the processes that are forked.
+    def __init__(self, size_bytes: int = NOTE_BYTES) -> None:
+        self._size_bytes = size_bytes
+        self.memory = mmap.mmap(-1, size_bytes + LENGTH.size)  # Shared with the processes that are forked.
+
+    def set_length(self, length: int) -> None:
+        """Say how much of `memory` is in use."""
+        self.memory[self._size_bytes :] = LENGTH.pack(length)
 
     def write(self, data: bytes) -> None:
         """Replace what is noted."""
-        self._memory[:] = data.ljust(NOTE_BYTES, b"\0")
+        self.take()
+        self.memory[: len(data)] = data
+        self.set_length(len(data))
 
     def take(self) -> bytes:
         """Return what was noted last, and forget it."""
-        data = self._memory[:].rstrip(b"\0")
-        self.write(b"")
+        (length,) = LENGTH.unpack_from(self.memory, self._size_bytes)
+        data = self.memory[:length]
+        self.set_length(0)
+        self.memory[:length] = bytes(length)
         return data
+
+
+def write_lines(descriptor: int, lines: Iterable[bytes]) -> None:
+    """Write lines in few pieces, each so short that a pipe does not mix it with those of other processes."""
+    pieces = [bytearray()]
+    for line in lines:
+        if len(pieces[-1]) + len(line) > select.PIPE_BUF:
+            pieces.append(bytearray())
+        pieces[-1] += line
+    for piece in pieces:
+        while piece:
+            del piece[: os.write(descriptor, piece)]
 
 
 @dataclass(eq=False)
@@ -83,10 +110,11 @@ class Processes:
         self._signalled_at = 0.0
         self._must_end_at = float("inf")
         self._is_alive = os.pipe()
+        self._stop_signals = stop_signals()
 
     def run(self) -> int:
         """Return the highest exit code, or 130 after Ctrl-C. Raises Misconfigured if a job cannot be done at all."""
-        previous = {number: signal.signal(number, self._on_signal) for number in SIGNALS}
+        previous = {number: signal.signal(number, self._on_signal) for number in self._stop_signals}
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If ignored, exit codes are lost.
         try:
             while self._go_on():
@@ -132,7 +160,7 @@ class Processes:
         code = 1
         try:
             os.setsid()  # Without a terminal: a program that asks there would stop the whole group.
-            for number in SIGNALS:
+            for number in self._stop_signals:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
             os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -148,6 +176,7 @@ class Processes:
             traceback.print_exc()
         finally:
             with suppress(Exception):
+                atexit._run_exitfuncs()  # `os._exit` leaves them out.
                 sys.stdout.flush()
                 sys.stderr.flush()
             os._exit(code)
@@ -174,21 +203,22 @@ class Processes:
             self._stop()
         elif note and job.after_death is not None:
             after_death, name = job.after_death, signal.Signals(-code).name if code < 0 else f"exit code {code}"
-            name = "" if self._signal and code == -signal.SIGKILL else name  # Killed by this process.
+            if (self._signal or self._refusal) and {-code, code - 128} & {signal.SIGKILL, *SIGNALS}:
+                name = ""
             self._start(None, lambda: after_death(note, name))
         if job.every_seconds is not None:
             job.start_at = time.monotonic() + job.every_seconds
         elif code == UNUSABLE or (code in (0, 1) and not note and not job.restarts) or self._once:
             job.is_over = True
-            self._code = max(self._code, min(abs(code), 1))
+            self._code = max(self._code, int(code not in (0, REPLACE)))
         else:
-            job.start_at = time.monotonic() + RESTART_SECONDS
+            job.start_at = time.monotonic() + (0 if code == REPLACE and not note else RESTART_SECONDS)
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if not self._signal:
             self._signal = number
             self._stop()
-            if sys.stderr.isatty() and self._grace_seconds:
+            if number != signal.SIGHUP and sys.stderr.isatty() and self._grace_seconds:
                 text = (
                     f"\nWaiting up to {self._grace_seconds:g} s for what is running. Press Ctrl-C again to end it now."
                 )

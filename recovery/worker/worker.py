@@ -1,230 +1,308 @@
-"""A worker claims tasks, calls a handler for each, and stores how it ended."""
+"""A worker claims tasks, calls a handler for each, and stores how it ended.
+
+`scheduler` has its loop, `runner` calls the handlers, and `keeper` renews their claims and watches their timeouts.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import os
+import math
 import signal
-import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Self
 
 from recovery import handlers
-from recovery.errors import Fenced, InvalidEnvelope, RecoveryError, StatementFailed, Unauthorized
-from recovery.model.messages import DEFAULT_QUEUES, Claim, Message
-from recovery.model.states import DONE, FAILED, PENDING
+from recovery.app import SLOTS_MAX, App, Route
+from recovery.errors import Misconfigured, RecoveryError
+from recovery.model.exchange import LOCKED, LOST, Exchange, Updated
+from recovery.model.messages import DEFAULT_QUEUES, Claim, WorkerPause
+from recovery.model.validation import checked_int, checked_names
 from recovery.queue import Queue
-from recovery.worker import telemetry
-from recovery.worker.attempt import INTERRUPT, Attempt, Interruption, Stuck
-from recovery.worker.loop import NO_ANSWER, Loop, logger
+from recovery.queue.async_queue import AsyncQueue
+from recovery.worker import endings
+from recovery.worker.attempt import INTERRUPT, LOOK_SECONDS, Ending, Interruption, Outcome, Stuck
+from recovery.worker.ledger import Ledger
+from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, logger
+from recovery.worker.runner import call_hooks, on_interrupt, run_to_end
+from recovery.worker.scheduler import LOCKED_SECONDS, Scheduler, outcome_of
+from recovery.worker.slots import FAILURES_MAX, Slots
 
-LOST: Final = "lost"
-RELEASED: Final = "released"
 NOTE_SECONDS: Final = 60.0
 """How often a worker says that it is alive."""
-FAILURES_MAX: Final = 5
-"""When so many different tasks have failed in a row, the reason is probably not in the tasks."""
-PAUSES: Final = (60.0, 600.0)
-"""How many seconds a worker then pauses: at first, and at most."""
-
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """How a worker's claim ended: the new state of the task, or "lost" if the claim had become invalid.
-
-    `error` says what went wrong, without the text of an exception, which may be secret. That is stored with the task.
-    """
-
-    task_id: str
-    state: str
-    fence: int
-    attempt: int
-    error: str | None = None
 
 
 class Worker(Loop):
-    """Works on the tasks of some queues, one at a time. `report` is called after each.
+    """Runs a handler for the tasks of some queues, or the handlers of an `App`. `report` is called after each task.
 
-    An attempt may take `timeout_seconds`, and go on for `grace_seconds` after a signal. Then the handler is interrupted
-    by an exception, which is possible only in the main thread. `on_stuck` is called if it goes on all the same.
+    Up to `slots` tasks run at once. An attempt may take `timeout_seconds`, and go on for `grace_seconds` after a
+    signal. Then its handler is interrupted, and `on_stuck` is called if it goes on all the same. A queue is paused
+    after `pause_after` failures in a row, or never if that is 0. The limits of an App's handlers come first.
+
+    Call `run()`, or use `async with Worker(queue, app):` to work inside your own event loop.
     """
+
+    ledger: Ledger | None = None
+    """Set in a process that a parent replaces when it dies."""
+    report_batch: Callable[[Sequence[Outcome]], object] | None = None
+    """Set in place of `report`, to get all outcomes of a transaction at once."""
 
     def __init__(
         self,
-        queue: Queue,
-        handler: handlers.Handler,
+        queue: Queue | AsyncQueue,
+        handler: handlers.Handler | App,
         *,
         owner: str | None = None,
-        queues: Sequence[str] = DEFAULT_QUEUES,
+        queues: Sequence[str] | None = None,
+        slots: int = 1,
         timeout_seconds: float | None = None,
         grace_seconds: float = 5.0,
+        pause_after: int = FAILURES_MAX,
         report: Callable[[Outcome], object] = lambda _: None,
         on_claim: Callable[[Claim | None], object] = lambda _: None,
         on_stuck: Stuck | None = None,
     ) -> None:
-        self._wants_claim = handlers.wants_claim(handler)
-        super().__init__(owner, queue.settings.clock)
-        self._queue, self._handler, self._queues = queue, handler, queues
-        self._report, self._on_claim = report, on_claim
-        self._limits: dict[str, Any] = {
-            "timeout_seconds": timeout_seconds,
-            "grace_seconds": grace_seconds,
-            "on_claim": on_claim,
-            "on_stuck": on_stuck,
-        }
-        self._attempt: Attempt | None = None
-        self._noted_at = self._rest_until = float("-inf")
-        self._failing: set[str] = set()
-        self._pause_seconds = 0.0
-        self._may_pause = True
-
-    def _must_end(self) -> bool:
-        """Whether the handler that runs now should end."""
-        return self.stopping or (self._attempt is not None and self._attempt.interruption is not None)
+        checked_int(slots, "slots", 1, SLOTS_MAX, Misconfigured)
+        self.app = handler if isinstance(handler, App) else App()
+        self.slots = [Slots(route, slots, timeout_seconds, pause_after) for route in _routes(handler, queues)]
+        checked_int(sum(group.count for group in self.slots), "The sum of all slots", 1, SLOTS_MAX, Misconfigured)
+        self.queues = tuple(name for group in self.slots for name in group.queues)
+        self.queue = queue._sync if isinstance(queue, AsyncQueue) else queue
+        super().__init__(owner, self.queue.settings.clock)
+        self._grace_seconds, self._report, self.on_claim, self.on_stuck = grace_seconds, report, on_claim, on_stuck
+        self._noted_at = self._rest_until = self.gap_ended_at = -math.inf
+        self._looked_at = (self.now(), super().now())
+        self._scheduler: Scheduler | None = None
+        self._error: Exception | None = None
+        self.is_retiring = False
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        self._may_pause = not (drain or once)
-        is_main = threading.current_thread() is threading.main_thread()
-        previous = signal.signal(INTERRUPT, self._interrupt) if is_main else None
-        handlers.must_end = self._must_end
-        try:
-            super().run(drain=drain, once=once)
-            with suppress(RecoveryError):
-                self._queue.forget_worker(self.owner)
-        finally:
-            handlers.must_end = handlers.claim = None
-            if is_main:
-                signal.signal(INTERRUPT, previous)
+        """Work until a signal or a call of `stop`; with `drain`, until no task is open; with `once`, on one task."""
+        with self._signals():
+            self._run_in_own_loop(drain=drain, once=once)
+        self._sign_off()
 
     def step(self) -> bool:
-        """Work on one task."""
-        self.note()
-        if self.now() < self._rest_until:
-            return False
-        claim = self._queue.claim(self.owner, self._queues)
-        if claim is None:
-            return False
-        self._on_claim(claim)
-        outcome = self._work(claim)
-        self._on_claim(None)
-        self._count(outcome)
-        self._report(outcome)
-        return True
+        """Work on one task. Return False if there was none."""
+        return self._run_in_own_loop(drain=False, once=True).has_claimed
+
+    async def run_async(self, *, drain: bool = False, once: bool = False) -> None:
+        """Work inside the running event loop, and leave signals to its owner. Cancelling it is the same as `stop`."""
+        await self._start_hooks()
+        await self._serve_and_sign_off(drain=drain, once=once)
+
+    async def __aenter__(self) -> Self:
+        await self._start_hooks()
+        self._task = asyncio.create_task(self._serve_and_sign_off(drain=False, once=False))
+        self._task.add_done_callback(_log_failure)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.stop()
+        await self._task
+
+    def stop(self) -> None:
+        """Claim nothing more, and end when the running handlers have ended or their grace has passed."""
+        super().stop()
+        if self._scheduler is not None:
+            self._scheduler.wake()
+
+    def _run_in_own_loop(self, *, drain: bool, once: bool) -> Scheduler:
+        first, *others = self.slots
+        is_inline = not others and first.count == 1 and not first.is_async
+        has_hooks = self.app.start_hooks or self.app.stop_hooks
+        if _has_running_loop() and (has_hooks or not is_inline):
+            raise Misconfigured("An event loop is running here. Use: await worker.run_async()")
+        with _own_event_loop() as loop, _interruptible():
+            if has_hooks:
+                run_to_end(loop, self._start_hooks())
+            scheduler = Scheduler(self, loop, is_inline=is_inline, drain=drain, once=once)
+            try:
+                if is_inline:
+                    self._schedule(scheduler)
+                else:
+                    run_to_end(loop, self._serve(scheduler))
+            finally:
+                if has_hooks:
+                    run_to_end(loop, call_hooks(self.app.stop_hooks))
+        return scheduler
+
+    async def _start_hooks(self) -> None:
+        for hook in self.app.start_hooks:
+            if (error := await call_hooks([hook])) is not None:
+                raise Misconfigured(f"A function for on_start has raised {handlers.origin(error)}.") from error
+
+    async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
+        try:
+            await self._serve(Scheduler(self, asyncio.get_running_loop(), is_inline=False, drain=drain, once=once))
+        finally:
+            await call_hooks(self.app.stop_hooks)
+            await asyncio.to_thread(self._sign_off)
+
+    async def _serve(self, scheduler: Scheduler) -> None:
+        """Run the scheduler in a thread of its own, where no handler can block it."""
+        thread = ThreadPoolExecutor(1, "recovery-scheduler")
+        ended = asyncio.wrap_future(thread.submit(self._schedule, scheduler))
+        thread.shutdown(wait=False)
+        try:
+            await asyncio.shield(ended)
+        except asyncio.CancelledError:
+            self.stop()
+            while not ended.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([ended])
+            raise
+
+    def _schedule(self, scheduler: Scheduler) -> None:
+        self._scheduler, self._looked_at = scheduler, (self.now(), super().now())
+        handlers.must_end = self.is_stopping
+        try:
+            scheduler.run()
+        finally:
+            handlers.must_end = None
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+
+    def _sign_off(self) -> None:
+        with suppress(RecoveryError):
+            self.queue.forget_worker(self.owner)
+        self.note_soon()
+
+    def retire(self) -> None:
+        """Stop, so that a new process takes over."""
+        self.is_retiring = self.is_retiring or not self.stopping
+        self.stop()
+
+    def abort(self, error: Exception) -> None:
+        """Stop, and then raise an error that another try would not cure."""
+        self._error = self._error or error
+        self.stop()
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        if self.is_retiring:  # It is stopping already, but this is the first signal.
+            self.is_retiring, self.stopping_since = False, time.monotonic()
+        super()._on_signal(number, frame)
+
+    def is_stopping(self) -> bool:
+        return self.stopping
+
+    def is_past_grace(self) -> bool:
+        return self.stopping and time.monotonic() - self.stopping_since >= self._grace_seconds
+
+    def may_claim(self) -> bool:
+        return not self.stopping and self.now() >= self._rest_until
+
+    def now(self) -> float:
+        """Seconds by a clock that nobody can set."""
+        return time.monotonic() if self._clock is None else self._clock.now
+
+    def notice_gap(self) -> None:
+        """Notice that this process was suspended. Only the wall clock runs on while a computer sleeps."""
+        before, self._looked_at = self._looked_at, (self.now(), super().now())
+        seconds = max(self._looked_at[0] - before[0], self._looked_at[1] - before[1])
+        self.after_gap(seconds - (LOOK_SECONDS if self._clock is None else PAUSE_SECONDS))
+
+    def after_gap(self, seconds: float) -> None:
+        """Renew all claims, and claim nothing new for half a lease, so that other workers can resume theirs."""
+        lease_seconds = self.queue.settings.lease_seconds
+        if seconds > lease_seconds / 3:
+            self.gap_ended_at = self.now()
+            self._rest_until = max(self._rest_until, self.now() + lease_seconds / 2)
 
     def note(self) -> None:
-        if self._silent_since is not None or self.now() >= self._noted_at + NOTE_SECONDS:
-            self._queue.note_worker(self.owner, self._queues)
-            self._noted_at = self.now()
-            self.heard()
+        now = self.now()
+        if self._silent_since is None and now < self._noted_at + NOTE_SECONDS:
+            return
+        self._noted_at, epoch = now, super().now() - now
+        pauses = [
+            WorkerPause(name, health.reason, None if math.isinf(health.paused_until) else epoch + health.paused_until)
+            for group in self.slots
+            for name, health in group.health.items()
+            if health.paused_until > now
+        ]
+        self.queue.note_worker(self.owner, self.queues, pauses=pauses)
+        self.heard()
+
+    def note_soon(self) -> None:
+        self._noted_at = -math.inf
 
     def has_open(self) -> bool:
         """Whether a task is open, even if another worker has it or it can only be claimed later."""
-        return self._queue.has_open(self._queues)
+        return self.queue.has_open(self.queues)
 
-    def after_gap(self, seconds: float) -> None:
-        """Claim nothing new for half a lease, so that other workers can resume their tasks first."""
-        lease_seconds = self._queue.settings.lease_seconds
-        if seconds > lease_seconds / 3:
-            self._rest_until = max(self._rest_until, self.now() + lease_seconds / 2)
-
-    def _work(self, claim: Claim) -> Outcome:
-        """Call the handler, and store how it ended."""
-        self._attempt = attempt = Attempt(self, self._queue, claim, **self._limits)
-        result, error = None, None
-        try:
-            with telemetry.span(claim), attempt:
-                result = self._call_handler(claim)
-        except BaseException as raised:  # noqa: BLE001 - a handler may raise anything
-            error = raised
-        self._attempt = None
-        if attempt.was_interrupted and attempt.interruption is not None:
-            # Whatever the handler has made of Stopped, it has not failed by itself.
-            return self.end_interrupted(attempt.claim, attempt.interruption)
-        if error is None:
-            return self._finish(attempt.claim, result)
-        if isinstance(error, handlers.Postponed):
-            self._rest(PAUSES[0], str(error))
-            return self._store(attempt.claim, self._queue.release, RELEASED)
-        if isinstance(error, handlers.Failed):
-            return self._fail(attempt.claim, error, error.summary, retryable=error.retryable)
-        print(handlers.trace(error), file=sys.stderr, flush=True)  # noqa: T201 - for the author of the handler
-        retryable = not isinstance(error, handlers.Permanent)
-        return self._fail(attempt.claim, handlers.reason(error), handlers.origin(error), retryable=retryable)
+    def report_all(self, outcomes: Sequence[Outcome]) -> None:
+        """Report the attempts that one transaction has ended."""
+        if self.report_batch is not None:
+            self.report_batch(outcomes)
+            return
+        for outcome in outcomes:
+            self.on_claim(None)
+            self._report(outcome)
 
     def end_interrupted(self, claim: Claim, interruption: Interruption) -> Outcome:
         """Store what becomes of a task whose handler was interrupted or killed."""
-        if interruption.kind == "released":
-            return self._store(claim, lambda claim: self._queue.release(claim), RELEASED)
-        if interruption.kind == "failed":
-            return self._fail(claim, interruption.reason, interruption.reason)
-        return Outcome(claim.task_id, LOST, claim.fence, claim.attempt, interruption.reason)
+        return self.store([(claim, endings.of_interruption(claim, interruption))])[0]
 
-    def _interrupt(self, number: int, frame: Any) -> None:
-        if self._attempt is not None:
-            self._attempt.interrupt(number, frame)
-
-    def _call_handler(self, claim: Claim) -> Any:
-        process_id = os.getpid()
-        try:
-            result = self._handler(claim.payload, **({"claim": claim} if self._wants_claim else {}))
-            return asyncio.run(result) if inspect.iscoroutine(result) else result
-        finally:
-            if os.getpid() != process_id:  # The handler has forked, and this is the child.
-                error = sys.exc_info()[1]
-                code = error.code if isinstance(error, SystemExit) else error
-                os._exit(code if type(code) is int else int(code is not None))
-
-    def _finish(self, claim: Claim, result: Any) -> Outcome:
-        then: Sequence[Message] = ()
-        if isinstance(result, handlers.Finish):
-            result, then = result.result, result.then
-        if then and self._queue.settings.principal is None:
-            why = "The handler sends tasks, but nobody is named as their sender. Start the worker with --as NAME."
-            return self._fail(claim, why, why, retryable=False)
-        try:
-            return self._store(claim, lambda claim: self._queue.finish(claim, result, then))
-        except (InvalidEnvelope, StatementFailed, Unauthorized) as refusal:
-            return self._fail(claim, refusal, str(refusal), retryable=False)
-
-    def _fail(self, claim: Claim, reason: object, error: str, *, retryable: bool = True) -> Outcome:
-        return self._store(claim, lambda claim: self._queue.fail(claim, reason, retryable=retryable), error)
-
-    def _store(self, claim: Claim, method: Callable[[Claim], str | None], error: str | None = None) -> Outcome:
-        """Call a method until it has stored how the task ended. If the lease has ended meanwhile, resume the claim."""
-        while True:
+    def store(self, ended: Sequence[tuple[Claim, Ending]]) -> list[Outcome]:
+        """Store the endings of another process, which has died. Wait for the database, and for locked rows."""
+        answers = {claim: Updated(LOST, claim.fence, reason=ending.error) for claim, ending in ended}
+        updates = [ending.update for _, ending in ended if ending.update is not None]
+        while updates:
             try:
-                try:
-                    state = method(claim) or DONE
-                except Fenced:
-                    claim = self._queue.resume(claim)
-                    continue
-                self.heard()
-                return Outcome(claim.task_id, state, claim.fence, claim.attempt, error)
-            except Fenced as fenced:
-                return Outcome(claim.task_id, LOST, claim.fence, claim.attempt, fenced.reason)
-            except NO_ANSWER as no_answer:
-                if self.stopping and time.monotonic() - self.stopping_since > self._limits["grace_seconds"]:
-                    raise
-                self.pause_after(no_answer)
+                updated = self.queue._exchange(Exchange(self.owner, updates)).updated
+            except NO_ANSWER as error:
+                self.pause_after(error)
+                continue
+            answers.update(zip((update.claim for update in updates), updated, strict=True))
+            if updates := [update for update in updates if answers[update.claim].state == LOCKED]:
+                time.sleep(LOCKED_SECONDS)
+        return [outcome_of(claim, ending, answers[claim]) for claim, ending in ended]
 
-    def _count(self, outcome: Outcome) -> None:
-        """Pause if task after task fails: then the reason is probably not in the tasks."""
-        if outcome.state == DONE:
-            self._failing.clear()
-            self._pause_seconds = 0.0
-        elif outcome.state in (PENDING, FAILED) and outcome.error != RELEASED:
-            self._failing.add(outcome.task_id)
-            if len(self._failing) >= FAILURES_MAX and self._may_pause:
-                shortest, longest = PAUSES
-                self._pause_seconds = min(self._pause_seconds * 2 or shortest, longest)
-                reason = f"{len(self._failing)} tasks have failed in a row, the last one with {outcome.error}."
-                self._rest(self._pause_seconds, reason)
 
-    def _rest(self, seconds: float, reason: str) -> None:
-        self._rest_until = self.now() + seconds
-        logger.warning("%s This worker pauses for %.0f s.", reason, seconds)
+def _routes(handler: handlers.Handler | App, queues: Sequence[str] | None) -> list[Route]:
+    if not isinstance(handler, App):
+        return [Route(checked_names(DEFAULT_QUEUES if queues is None else queues, "queues"), handler)]
+    if not handler.routes:
+        raise Misconfigured('The App has no handler. Register one with @app.handler("QUEUE").')
+    names = tuple(handler.routes) if queues is None else checked_names(queues, "queues")
+    if unknown := [name for name in names if name not in handler.routes]:
+        raise Misconfigured(f"The App has no handler for {unknown[0]!r}. Its queues are {', '.join(handler.routes)}.")
+    return [handler.routes[name] for name in names]
+
+
+def _has_running_loop() -> bool:
+    return asyncio._get_running_loop() is not None
+
+
+@contextmanager
+def _own_event_loop() -> Iterator[asyncio.AbstractEventLoop]:
+    runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+    loop = runner.get_loop()
+    try:
+        yield loop
+    finally:
+        (loop if _has_running_loop() else runner).close()  # A plain handler may run below the caller's own loop.
+
+
+@contextmanager
+def _interruptible() -> Iterator[None]:
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    previous = signal.signal(INTERRUPT, on_interrupt)
+    try:
+        yield
+    finally:
+        signal.signal(INTERRUPT, previous)
+
+
+def _log_failure(task: asyncio.Task[Any]) -> None:
+    """The application would otherwise learn only at its own end that its worker is gone."""
+    if not task.cancelled() and (error := task.exception()) is not None:
+        logger.error(
+            "The worker has stopped: %s", error if isinstance(error, RecoveryError) else handlers.origin(error)
+        )

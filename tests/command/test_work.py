@@ -218,12 +218,12 @@ def test_metrics(command):
 
 @on_sqlite
 def test_a_handler_sends_tasks_in_nobodys_name(command):
-    """The task fails, and says what is missing. With --as, it is done."""
+    """The worker says what is missing, and releases the task. With --as, it is done."""
     (command.folder / "team.py").write_text(
         "from recovery import Message\nfrom recovery.handlers import Finish\n"
         "def plan(payload):\n    return Finish(1, then=[Message('code', {})])\n"
     )
     command.send(line("a"), line("b"))
-    assert "--as NAME" in command.run("work", "--handler", "team:plan", "--once").out
-    assert command.counts().ended["failed"] == 1
+    ran = command.run("work", "--handler", "team:plan", "--drain")
+    assert (ran.code, "--as NAME" in ran.err, command.counts().open["pending"]) == (2, True, 2)
     assert command.run("work", "--handler", "team:plan", "--once", "--as", "me").out == "done     'b'\n"

@@ -9,8 +9,10 @@ import sqlalchemy as sa
 
 from recovery.compat.deprecation import takes_settle
 from recovery.errors import InvalidEnvelope, RecoveryError
-from recovery.model.messages import DEFAULT_QUEUES, Claim, Message, Verdict
+from recovery.model.exchange import Exchange, Exchanged
+from recovery.model.messages import DEFAULT_QUEUES, Claim, Message, Verdict, WorkerPause
 from recovery.queue.methods.base import MethodsBase, limited
+from recovery.repositories.exchange import ExchangeRepository
 from recovery.repositories.inbox import following_messages
 from recovery.repositories.tasks import checked_checkpoint, checked_finish
 
@@ -66,25 +68,36 @@ class Working(MethodsBase):
         """Finish up to 10,000 tasks in one transaction. Each has its own verdict: an error stops no other item."""
         return self._finish([self._checked_or_refused(item) for item in limited(items, "items")])
 
-    def fail(self, claim: Claim, reason: object, *, retryable: bool = True) -> str:
-        """End a failed attempt. Return the new state: pending if the task will be tried again, else failed."""
-        return self._runner.write(lambda connection: self._tasks(connection).fail(claim, reason, retryable=retryable))
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
+        """End a failed attempt. Return the new state: pending if the task will be tried again, else failed.
 
-    def release(self, claim: Claim, *, began: bool = True) -> str:
+        `delay` is the wait in seconds before the next attempt, in place of the backoff.
+        """
+        return self._runner.write(
+            lambda connection: self._tasks(connection).fail(claim, reason, retryable=retryable, delay=delay)
+        )
+
+    def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
         """Give a task back. The attempt does not count. Return the new state, pending.
 
         A task with `max_attempts=1` must not run twice, and becomes failed, unless you say with `began=False` that its
-        work never began.
+        work never began. With `delay`, the task is claimable only after so many seconds.
         """
-        return self._runner.write(lambda connection: self._tasks(connection).release(claim, began=began))
+        return self._runner.write(lambda connection: self._tasks(connection).release(claim, began=began, delay=delay))
 
-    def note_worker(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> None:
+    def note_worker(
+        self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, pauses: Sequence[WorkerPause] | None = None
+    ) -> None:
         """Say that a worker is alive, and which queues it works on. `recovery work` does this once a minute."""
-        self._runner.write(lambda connection: self._workers(connection).note(owner, queues))
+        self._runner.write(lambda connection: self._workers(connection).note(owner, queues, pauses))
 
     def forget_worker(self, owner: str) -> None:
         """Say that a worker has ended."""
         self._runner.write(lambda connection: self._workers(connection).forget(owner))
+
+    def _exchange(self, exchange: Exchange) -> Exchanged:
+        """For `Worker`: renew claims, end attempts and claim the next tasks, in one transaction."""
+        return self._runner.write(lambda connection: ExchangeRepository(connection, self.settings).exchange(exchange))
 
     def _finish(
         self, items: Sequence[tuple[Claim, str] | Verdict], row_lock_seconds: float | None = None

@@ -1,0 +1,88 @@
+"""An exchange: in one transaction, a worker renews claims, stores how attempts ended, and claims the next tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final
+
+from recovery.model.messages import Claim
+
+LOCKED: Final = "locked"
+"""In place of a state: another transaction has the row, so the update has to be sent again."""
+LOST: Final = "lost"
+"""In place of a state: the claim is not valid, and cannot be resumed."""
+
+
+class Action(StrEnum):
+    """What an update does: the same as the method of that name."""
+
+    RENEW = "renew"
+    FINISH = "finish"
+    FAIL = "fail"
+    RELEASE = "release"
+
+
+@dataclass(slots=True)
+class Update:
+    """What to do with one claim. `result` is canonical JSON, and the messages of `then` are checked and encoded.
+
+    `isolate` says that the task's process has died, so that its next attempt must run alone.
+    """
+
+    claim: Claim
+    action: Action
+    result: str = field(default="null", repr=False)
+    then: Sequence[Any] = ()
+    reason: str | None = field(default=None, repr=False)
+    retryable: bool = True
+    began: bool = True
+    delay: float | None = None
+    isolate: bool = False
+
+
+@dataclass(slots=True)
+class Updated:
+    """The answer to an update: the task's state, LOCKED, or LOST with the reason."""
+
+    state: str
+    fence: int
+    lease_until: float | None = None
+    reason: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """Up to `limit` tasks of these queues."""
+
+    queues: tuple[str, ...]
+    limit: int
+
+
+@dataclass(slots=True)
+class Exchange:
+    """What a worker asks for. Demands never get a task that must run alone.
+
+    Such a task is looked for in `isolated_from`, and claimed in place of all demands if the worker `is_idle`.
+    """
+
+    owner: str
+    updates: Sequence[Update] = ()
+    demands: Sequence[Demand] = ()
+    isolated_from: Sequence[str] = ()
+    is_idle: bool = False
+
+
+@dataclass(slots=True)
+class Exchanged:
+    """An answer for each update, and the new claims.
+
+    `is_isolated` says that the only claim must run alone. `must_drain` says that nothing was claimed, because such a
+    task has waited too long for an idle worker.
+    """
+
+    updated: tuple[Updated, ...]
+    claims: tuple[Claim, ...] = ()
+    is_isolated: bool = False
+    must_drain: bool = False

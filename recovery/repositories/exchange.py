@@ -1,0 +1,77 @@
+"""A worker's exchange (clause 4.12). It never waits for a row, so one task cannot hold up the others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from recovery.model import states
+from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Update, Updated
+from recovery.model.messages import Claim
+from recovery.model.validation import checked_text
+from recovery.repositories.tasks import TaskRepository
+
+DRAIN_AFTER_SECONDS: Final = 10.0
+"""How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
+
+
+class ExchangeRepository(TaskRepository):
+    """Applies the updates of a worker, and claims its next tasks."""
+
+    def exchange(self, exchange: Exchange) -> Exchanged:
+        """Apply all updates, then claim."""
+        owner = checked_text(exchange.owner, "owner")
+        updated = self._apply_all(exchange.updates)
+        if exchange.isolated_from and (rows := self.lock_isolated(exchange.isolated_from)):
+            if exchange.is_idle:
+                return Exchanged(updated, tuple(self.claim_locked(rows, owner)), is_isolated=True)
+            if rows[0].now - rows[0].available_at >= DRAIN_AFTER_SECONDS:
+                return Exchanged(updated, must_drain=True)
+        claims: list[Claim] = []
+        for demand in exchange.demands:
+            claims += self.claim_batch(owner, demand.limit, demand.queues, with_isolated=False)
+        return Exchanged(updated, tuple(claims))
+
+    def _apply_all(self, updates: Sequence[Update]) -> tuple[Updated, ...]:
+        """Renewals and results are the usual updates, and share their statements."""
+        rows = self.lock([update.claim.task_id for update in updates], skip_locked=True)
+        lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
+        answers, renewed, finished = [], [], []
+        for update in updates:
+            row = self._valid_row(rows.get(update.claim.task_id), update.claim)
+            if isinstance(row, Updated):
+                answers.append(row)
+            elif update.action is Action.FINISH:
+                if update.then:
+                    self.send_following(row.task_id, update.then)
+                finished.append((row, update.result))
+                answers.append(Updated(states.DONE, row.fence))
+            elif update.action is Action.RENEW:
+                renewed.append(row)
+                answers.append(Updated(states.RUNNING, row.fence, lease_until))
+            else:
+                answers.append(Updated(self._end_attempt(row, update), row.fence))
+        self.update(self.table, renewed, lease_until=lease_until)
+        self._end(states.DONE, finished)
+        return tuple(answers)
+
+    def _valid_row(self, row: Any, claim: Claim) -> Any:
+        """Return the locked row of a claim, which is resumed if need be. Otherwise return the answer."""
+        if self.refusal(row, claim) is None:
+            return row
+        if row is None:  # It is locked or deleted. A claim that is lost stays lost, so an unlocked read can tell that.
+            row = self.stored(claim.task_id)
+            if self._resume_refusal(row, claim) is None:
+                return Updated(LOCKED, claim.fence)
+        if row is not None and row.state == states.DONE and self.is_last_attempt(row, claim):
+            return Updated(states.DONE, row.fence)  # By its handler, or by an exchange whose answer was lost.
+        if (reason := self._resume_refusal(row, claim)) is not None:
+            return Updated(LOST, claim.fence, reason=reason)
+        self.resume_row(row)
+        return self.lock([claim.task_id])[claim.task_id]
+
+    def _end_attempt(self, row: Any, update: Update) -> str:
+        common: dict[str, Any] = {"delay": update.delay, "isolated_at": row.now if update.isolate else None}
+        if update.action is Action.FAIL:
+            return self.fail_row(row, update.reason or "no reason given", retryable=update.retryable, **common)
+        return self.release_row(row, update.reason or states.RELEASED, began=update.began, **common)

@@ -1,0 +1,87 @@
+"""What becomes of a task, given what its handler returned or raised (clauses 4.8 and 4.16)."""
+
+from __future__ import annotations
+
+import math
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+from recovery import handlers
+from recovery.model.exchange import Action, Update
+from recovery.model.messages import Claim
+from recovery.model.states import RELEASED
+from recovery.model.validation import safe_text
+from recovery.repositories.inbox import following_messages
+from recovery.repositories.tasks import checked_finish
+from recovery.storage.settings import Backoff, Settings
+from recovery.worker import reloading
+from recovery.worker.attempt import Ending, Interruption, Kind
+from recovery.worker.loop import SIGNALS
+
+NO_SENDER: Final = "The handler sends tasks, but nobody is named as their sender. Start the worker with --as NAME."
+
+
+def of_result(claim: Claim, result: Any, settings: Settings) -> Ending:
+    """Return the ending of a handler that has returned. Raises InvalidEnvelope if that cannot be stored."""
+    then = []
+    if isinstance(result, handlers.Finish):
+        if result.then and settings.principal is None:
+            return of_error(claim, handlers.Postponed(NO_SENDER, seconds=math.inf))
+        result, then = result.result, following_messages(result.then or (), claim.task_id, settings)
+    _, text = checked_finish(claim, result, settings.json_bytes_max)
+    return Ending(Kind.DONE, Update(claim, Action.FINISH, text, then))
+
+
+def of_error(
+    claim: Claim, error: BaseException, backoff: Backoff | None = None, *, is_stopping: bool = False
+) -> Ending:
+    """Return the ending of a handler that has raised. A mistake in it is printed, for its author."""
+    match error:
+        case handlers.Later():
+            update = Update(claim, Action.RELEASE, reason=safe_text(error), began=False, delay=error.seconds)
+            return Ending(Kind.LATER, update, f"delayed for {error.seconds:g} s")
+        case handlers.Postponed():
+            update = Update(claim, Action.RELEASE, reason=safe_text(error), began=error.began)
+            return Ending(Kind.RELEASED, update, RELEASED, pause=error)
+        case handlers.Failed():
+            return failed(claim, error, error.summary, backoff, retryable=error.retryable)
+        case handlers.Stopped() if is_stopping:
+            return released(claim)
+        case subprocess.CalledProcessError(returncode=code) if is_stopping and {-code, code - 128} & {*SIGNALS}:
+            return released(claim)  # The signal that stops the worker has ended the handler's subprocess too.
+    print_trace(error)
+    hint = reloading.staleness_hint(error)
+    retryable = not isinstance(error, handlers.Permanent)
+    return failed(claim, handlers.reason(error) + hint, handlers.origin(error) + hint, backoff, retryable=retryable)
+
+
+def of_interruption(claim: Claim, interruption: Interruption, backoff: Backoff | None = None) -> Ending:
+    """Return the ending of a handler that was interrupted or killed."""
+    if interruption.kind == "released":
+        return released(claim)
+    if interruption.kind == "failed":
+        return failed(claim, interruption.reason, interruption.reason, backoff)
+    return Ending(Kind.LOST, None, interruption.reason)
+
+
+def failed(
+    claim: Claim, reason: object, error: str, backoff: Backoff | None = None, *, retryable: bool = True
+) -> Ending:
+    """Return the ending of a failed attempt. `reason` is stored, and `error` is printed."""
+    delay = None if backoff is None else backoff.seconds(claim.attempt)
+    update = Update(claim, Action.FAIL, reason=safe_text(reason), retryable=retryable, delay=delay)
+    return Ending(Kind.FAILED if retryable else Kind.PERMANENT, update, error)
+
+
+def released(claim: Claim, reason: str = RELEASED, *, began: bool = True) -> Ending:
+    """Return the ending of an attempt that does not count."""
+    return Ending(Kind.RELEASED, Update(claim, Action.RELEASE, reason=reason, began=began), reason)
+
+
+def print_trace(error: BaseException) -> None:
+    """Print a traceback in one write, so that those of two threads do not mix."""
+    with suppress(OSError, ValueError):  # The terminal is gone.
+        sys.stderr.write(f"{handlers.trace(error)}\n")
+        sys.stderr.flush()

@@ -1,0 +1,61 @@
+"""Notices that the user's code has changed since this process imported it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+import traceback
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from recovery import handlers
+
+LOOK_SECONDS: Final = 0.3
+_started_at = time.time()
+
+
+def _restart_clock() -> None:
+    global _started_at
+    _started_at = time.time()
+
+
+os.register_at_fork(after_in_child=_restart_clock)  # Each worker process imports the handlers anew.
+
+
+def staleness_hint(error: BaseException) -> str:
+    """Return what to add to a failure if a file in its traceback is newer than this process."""
+    file = _first_changed(_files_of(error))
+    return "" if file is None else f"; {file.name} is newer than the worker: restart it, or use --reload"
+
+
+def wait_for_change(load_error: BaseException | None = None) -> Path:
+    """Return the first of the user's modules that changes. A module that failed to load is known by its error."""
+    while True:
+        files = [vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__")]
+        if load_error is not None:
+            files += [*_files_of(load_error.__cause__ or load_error), *map(str, Path.cwd().glob("*.py"))]
+        if (file := _first_changed(files)) is not None:
+            return file
+        time.sleep(LOOK_SECONDS)
+
+
+def _files_of(error: BaseException) -> list[str | None]:
+    files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return [*files, error.filename if isinstance(error, SyntaxError) else None]
+
+
+def _first_changed(files: Iterable[object]) -> Path | None:
+    for name in files:
+        try:
+            # A time in the future would restart the worker for ever.
+            if (
+                isinstance(name, str)
+                and handlers.is_users_file(name)
+                and _started_at < Path(name).stat().st_mtime <= time.time()
+            ):
+                return Path(name)
+        except OSError:
+            continue  # An editor is replacing it.
+    return None

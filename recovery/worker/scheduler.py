@@ -1,0 +1,303 @@
+"""The loop of a worker: store what has ended, claim tasks for the free slots, start them, and wait."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections import Counter, deque
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Final
+
+from recovery import handlers
+from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed, Unauthorized
+from recovery.model import states
+from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Updated
+from recovery.model.messages import Claim
+from recovery.worker import endings
+from recovery.worker.attempt import Attempt, Ending, Kind, Outcome
+from recovery.worker.keeper import Keeper
+from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
+from recovery.worker.runner import Runner
+
+if TYPE_CHECKING:
+    from recovery.worker.worker import Worker
+
+GATHER_SECONDS: Final = 0.002
+"""How long an ending waits for those of its neighbours, so that they share a transaction."""
+LOCKED_SECONDS: Final = 0.05
+"""How long to wait before a locked row is tried again."""
+EXCHANGE_CHARACTERS_MAX: Final = 4_000_000
+"""When the results of an exchange reach this size, the others wait for the next one."""
+REFUSALS: Final = (InvalidEnvelope, PayloadCollision, StatementFailed, Unauthorized)
+
+
+class Scheduler:
+    """One run of a worker. Other threads call only `wake`, `announce_work` and `_on_end`."""
+
+    def __init__(
+        self, worker: Worker, loop: asyncio.AbstractEventLoop, *, is_inline: bool, drain: bool, once: bool
+    ) -> None:
+        self._worker, self._queue, self._drain, self._once = worker, worker.queue, drain, once
+        self._slots_of = {queue: slots for slots in worker.slots for queue in slots.queues}
+        self._slot_count = sum(slots.count for slots in worker.slots)
+        self._attempts: set[Attempt] = set()
+        self._running = 0
+        self._ended: deque[Attempt] = deque()
+        self._unstored: dict[Attempt, Ending] = {}
+        self._wakes: SimpleQueue[None] = SimpleQueue()  # Unlike an Event, it is safe in a signal handler.
+        self._is_work_announced = self._looks_for_isolated = True
+        self._must_drain = self._has_asked = self._is_gathering = False
+        self._poll_at = -math.inf
+        self.has_claimed = False
+        hooks = worker.app.failure_hooks
+        self._runner = Runner(
+            loop,
+            self._queue.settings,
+            is_inline=is_inline,
+            ledger=worker.ledger,
+            failure_hooks=hooks,
+            on_end=self._on_end,
+        )
+        self._keeper = Keeper(worker, self._runner, self._attempts)
+
+    def wake(self) -> None:
+        """End the wait of the loop."""
+        if self._wakes.empty():
+            self._wakes.put(None)
+
+    def announce_work(self) -> None:
+        """Say that a task may have become claimable."""
+        self._is_work_announced = True
+        self.wake()
+
+    def _on_end(self, attempt: Attempt) -> None:
+        attempt.ended_at = self._worker.now()
+        self._ended.append(attempt)
+        if not self._is_gathering or len(self._ended) >= self._running:
+            self.wake()
+
+    def run(self) -> None:
+        """Work until the worker stops and all endings are stored."""
+        worker = self._worker
+        never_waits = self._once or self._queue.settings.clock is not None
+        watch = nullcontext() if never_waits else self._queue._watch_tasks(worker.queues, self.announce_work)
+        try:
+            with self._keeper.running(), watch:
+                while self._attempts or not (worker.stopping or (self._once and self._has_asked)):
+                    try:
+                        if not self._turn():
+                            return
+                    except Exception as error:  # noqa: BLE001 - the worker raises it, once its handlers have ended
+                        self._recover_from(error)
+        finally:
+            self._runner.close()
+            handlers.only_attempt = None
+
+    def _recover_from(self, error: Exception) -> None:
+        worker = self._worker
+        if isinstance(error, NO_ANSWER) and not worker.is_past_grace():
+            worker.pause_after(error)
+        else:
+            worker.abort(error)
+            for attempt in list(self._unstored):  # Their leases will expire.
+                self._forget(attempt)
+        if worker.stopping:
+            time.sleep(LOCKED_SECONDS)
+
+    def _turn(self) -> bool:
+        """Make an exchange if there is anything to ask, and wait for the next. Return False when drained."""
+        worker = self._worker
+        self._collect()
+        if not worker.stopping:
+            worker.note()
+        batch = self._next_batch()
+        exchange = self._plan(batch)
+        if exchange.updates or exchange.demands or exchange.isolated_from:
+            try:
+                answer = self._queue._exchange(exchange)
+            except REFUSALS:
+                if not batch:
+                    raise
+                self._store_separately(batch)
+                return True
+            worker.heard()
+            try:
+                self._conclude(batch, answer.updated)
+            finally:
+                self._start(exchange, answer)
+        self._has_asked = True
+        if not self._attempts:
+            if self._once or worker.stopping:
+                return not self._once
+            if self._drain and not self._is_work_announced and not worker.has_open():
+                return False
+        self._wait()
+        return True
+
+    def _collect(self) -> None:
+        """Free the slots of handlers that have ended."""
+        worker, now, is_brief = self._worker, self._worker.now(), self._drain or self._once
+        while self._ended:
+            attempt = self._ended.popleft()
+            ending = attempt.ending
+            assert ending is not None
+            self._running -= 1
+            self._unstored[attempt] = ending
+            if attempt.slots.vacate(attempt.claim, ending, now, counts_failures=not is_brief):
+                worker.note_soon()
+                self._is_work_announced = True
+            if is_brief and ending.pause is not None and ending.pause.seconds == math.inf:
+                worker.abort(Misconfigured(str(ending.pause)))
+            if ending.update is None:
+                self._conclude([attempt], [Updated(LOST, attempt.claim.fence, reason=ending.error)])
+            elif ending.update.then or ending.kind is not Kind.DONE:
+                self._is_work_announced = True
+
+    def _next_batch(self) -> list[Attempt]:
+        batch, task_ids, characters = [], set(), 0
+        for attempt, ending in self._unstored.items():
+            assert ending.update is not None
+            if characters > EXCHANGE_CHARACTERS_MAX:
+                self.wake()
+                break
+            if attempt.claim.task_id not in task_ids:  # A lost claim can stand beside a new one on the same task.
+                ending.update.claim = attempt.claim
+                characters += len(ending.update.result)
+                task_ids.add(attempt.claim.task_id)
+                batch.append(attempt)
+        return batch
+
+    def _storing(self, batch: Sequence[Attempt]) -> Exchange:
+        return Exchange(self._worker.owner, [update for attempt in batch if (update := self._unstored[attempt].update)])
+
+    def _plan(self, batch: Sequence[Attempt]) -> Exchange:
+        """Return the exchange that stores these endings, and claims what the worker may start."""
+        worker, exchange = self._worker, self._storing(batch)
+        worker.notice_gap()
+        now = worker.now()
+        if now >= self._poll_at:
+            self._poll_at = now + PAUSE_SECONDS
+            self._is_work_announced = self._looks_for_isolated = True
+        if self._is_work_announced:
+            self._is_work_announced = False
+            for slots in worker.slots:
+                slots.may_have_work = True
+        is_held_up = self._keeper.may_be_replaced or (self._must_drain and self._running)
+        has_backlog = len(self._unstored) > 2 * self._slot_count or len(batch) < len(self._unstored)
+        if not worker.may_claim() or is_held_up or has_backlog or (self._once and self._has_asked):
+            return exchange
+        queues = tuple(queue for slots in worker.slots for queue in slots.unpaused_queues(now))
+        exchange.demands = [demand for slots in worker.slots for demand in slots.demands(now)]
+        if self._once and exchange.demands:
+            exchange.demands = [replace(exchange.demands[0], queues=queues, limit=1)]
+        if self._looks_for_isolated:
+            exchange.isolated_from, exchange.is_idle = queues, not self._running
+        return exchange
+
+    def _store_separately(self, batch: Sequence[Attempt]) -> None:
+        """Find the endings that are refused, by halving. A result that is refused fails its task."""
+        try:
+            answers = self._queue._exchange(self._storing(batch)).updated
+        except REFUSALS as refusal:
+            if len(batch) > 1:
+                self._store_separately(batch[: len(batch) // 2])
+                self._store_separately(batch[len(batch) // 2 :])
+                return
+            claim, update = batch[0].claim, self._unstored[batch[0]].update
+            if update is not None and update.action not in (Action.FAIL, Action.RELEASE):
+                self._unstored[batch[0]] = endings.failed(claim, refusal, str(refusal), retryable=False)
+                return
+            answers = (Updated(LOST, claim.fence, reason=str(refusal)),)
+        self._conclude(batch, answers)
+
+    def _conclude(self, batch: Sequence[Attempt], answers: Sequence[Updated]) -> None:
+        outcomes, lease_seconds = [], self._queue.settings.lease_seconds
+        for attempt, answer in zip(batch, answers, strict=True):
+            if answer.state == LOCKED:
+                continue
+            claim = attempt.handlers_claim
+            waited = max(0.0, claim.lease_until - lease_seconds - claim.available_at)
+            ran = None if attempt.ended_at is None else attempt.ended_at - attempt.began_at
+            outcomes.append(outcome_of(claim, self._forget(attempt), answer, waited, ran))
+        if outcomes:
+            self._worker.report_all(outcomes)
+
+    def _forget(self, attempt: Attempt) -> Ending:
+        self._attempts.discard(attempt)
+        if self._worker.ledger is not None:
+            self._worker.ledger.remove(attempt)
+        return self._unstored.pop(attempt)
+
+    def _start(self, exchange: Exchange, answer: Exchanged) -> None:
+        """Give new claims their slots, and call their handlers."""
+        worker, now = self._worker, self._worker.now()
+        self._has_asked = True
+        self._learn_from(exchange, answer)
+        attempts = [Attempt(claim, self._slots_of[claim.queue], now, worker.is_stopping) for claim in answer.claims]
+        if not attempts:
+            return
+        for attempt in attempts:
+            worker.on_claim(attempt.claim)
+        for attempt in attempts:
+            attempt.slots.occupy(attempt.claim)
+            if worker.ledger is not None:
+                worker.ledger.add(attempt)
+        self._attempts.update(attempts)
+        self._running += len(attempts)
+        self.has_claimed = True
+        if worker.stopping:  # The signal came during the exchange.
+            for attempt in attempts:
+                attempt.ending = endings.released(attempt.claim, began=False)
+            self._ended.extend(attempts)
+            return
+        if self._slot_count == 1:
+            handlers.only_attempt = attempts[0]
+        self._keeper.set_alarm(attempts)
+        self._runner.start(attempts)
+
+    def _learn_from(self, exchange: Exchange, answer: Exchanged) -> None:
+        """Ask for the tasks of an empty queue again only after a notice, or at the next poll."""
+        if exchange.isolated_from:
+            self._looks_for_isolated = self._must_drain = answer.is_isolated or answer.must_drain
+        if self._must_drain:
+            return
+        claimed = Counter(claim.queue for claim in answer.claims)
+        for demand in exchange.demands:
+            self._slots_of[demand.queues[0]].may_have_work = False
+        for demand in exchange.demands:
+            if sum(claimed[queue] for queue in demand.queues) == demand.limit:
+                self._slots_of[demand.queues[0]].may_have_work = True
+
+    def _wait(self) -> None:
+        if self._queue.settings.clock is not None and not self._attempts:
+            if not self._is_work_announced:
+                self._worker.pause()
+            return
+        if not self._ended and not self._is_work_announced:
+            self._sleep(LOCKED_SECONDS if self._unstored else self._poll_at - self._worker.now())
+        self._is_gathering = True
+        until = time.monotonic() + GATHER_SECONDS
+        while 0 < len(self._ended) < self._running and (left := until - time.monotonic()) > 0:
+            self._sleep(left)
+        self._is_gathering = False
+
+    def _sleep(self, seconds: float) -> None:
+        with suppress(Empty):
+            self._wakes.get(timeout=max(0.0, seconds))
+
+
+def outcome_of(
+    claim: Claim, ending: Ending, answer: Updated, waited_seconds: float | None = None, ran_seconds: float | None = None
+) -> Outcome:
+    """Return how an attempt ended, given what the database has made of its ending."""
+    kind, error = ending.kind, ending.error
+    if answer.state == states.DONE:  # Perhaps by the handler's own transaction, whatever it did afterwards.
+        kind, error = Kind.DONE, None
+    elif answer.state == LOST:
+        kind, error = Kind.LOST, answer.reason
+    about = (claim.queue, claim.message_id, waited_seconds, ran_seconds)
+    return Outcome(claim.task_id, answer.state, answer.fence, claim.attempt, error, kind, *about)
