@@ -146,6 +146,8 @@ def main() -> None:
         app(prog_name="recovery")
     except RecoveryError as error:
         exit_with(str(error))
+    except UnicodeEncodeError:
+        exit_with("An argument or a path is not valid UTF-8. Check the encoding of your terminal, or rename the file.")
     except OSError as error:
         place = "" if error.filename is None else f": {error.filename!r}"
         exit_with(f"{error.strerror or error}{place}")

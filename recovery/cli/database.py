@@ -16,6 +16,7 @@ from recovery.cli.options import AsJson, TablePrefix, Url, opened, shown
 from recovery.cli.progress import ProgressBar
 from recovery.cli.terminal import one_line
 from recovery.operations.doctor import Finding
+from recovery.operations.explain import printable
 from recovery.storage.migrate import migration_sql
 from recovery.storage.settings import RETENTION_SECONDS
 
@@ -71,7 +72,7 @@ def backup(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
     """Write a copy of a SQLite database to FILE, while others use it."""
     with opened(Queue, url, table_prefix) as queue:
         queue.backup(file)
-    print(f"{shown(url)} was copied to {file}.")
+    print(f"{shown(url)} was copied to {printable(str(file))}.")
 
 
 def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
@@ -80,7 +81,7 @@ def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
     Stop everything that uses the database first. What was running when the copy was made can be claimed again.
     """
     recovery.restore(url, file, table_prefix=table_prefix, report=_progress)
-    print(f"{shown(url)} is as it was in {file}.")
+    print(f"{shown(url)} is as it was in {printable(str(file))}.")
 
 
 def restored(*, url: Url, table_prefix: TablePrefix = "") -> None:

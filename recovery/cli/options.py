@@ -131,7 +131,7 @@ def explained(queue: Queue, text: str) -> Explanation:
                     text
                 ):
                     return explanation
-        print(f"Error: {error}", file=sys.stderr)
+        print(f"Error: {error}".replace("`recovery list`", f"`{suggested('list')}`"), file=sys.stderr)
         raise typer.Exit(1) from error
 
 

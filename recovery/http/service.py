@@ -125,6 +125,9 @@ class Service:
             except NotFound as error:
                 if access.operates:
                     raise Problem(404, str(error), matches=error.matches or None) from error
+                by_prefix = [match for match in error.matches if match.startswith(identity)]
+                if len(by_prefix) == 1:  # The others are message ids of other senders, which must not hide it.
+                    task = await self.call(self.queue.task, by_prefix[0])
         if task is not None and visible_part(task, access) is None:
             chain = await self.call(self.queue.tasks, root=task.root or task.task_id, limit=PAGE_MAX)
             if any(one.parent == task.task_id and is_worker_of(one, access) for one in chain):
