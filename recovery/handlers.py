@@ -23,6 +23,19 @@ from recovery.model.messages import Claim, Message
 from recovery.model.validation import checked_delay, safe_text
 from recovery.storage.backends import is_database_error
 
+__all__ = [
+    "Failed",
+    "Finish",
+    "Handler",
+    "Later",
+    "Permanent",
+    "Postponed",
+    "Stopped",
+    "load",
+    "raise_if_interrupted",
+    "should_stop",
+]
+
 Handler = Callable[..., Any]
 
 

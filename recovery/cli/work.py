@@ -136,6 +136,8 @@ def work(
         raise typer.BadParameter(
             "A worker takes one --handler or --app. For a handler per queue, register them all in one recovery.App."
         )
+    if agent is not None and slots > 1 and worktree is None:
+        raise typer.BadParameter("Agents work in a folder one at a time. For --slots, add --worktree.")
     place: dict[str, Any] = {"folder": folder, "repository": worktree}
     rules = "" if instructions is None else instructions.read_text()
 

@@ -1,0 +1,35 @@
+"""Fixtures for pytest. In conftest.py, write: pytest_plugins = ["recovery.testing.fixtures"]."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from recovery.queue import Queue
+from recovery.storage.clock import ManualClock
+from recovery.storage.database import url_of
+from recovery.testing.running import temporary_queue
+
+
+@pytest.fixture
+def recovery_clock() -> ManualClock:
+    """The clock of `recovery_queue`. It stands still until you call `advance(seconds)`."""
+    return ManualClock(round(time.time()))
+
+
+@pytest.fixture
+def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
+    """An empty queue with the principal `test`. During the test, `Queue.open()` has the same database and clock."""
+    with temporary_queue(clock=recovery_clock) as queue:
+        url, open_queue = url_of(queue), Queue.open
+
+        def open_with_clock(url_or_default: Any = None, /, **settings: Any) -> Queue:
+            target = settings.pop("url", url_or_default)
+            return open_queue(target, **({"clock": recovery_clock} if target in (None, url) else {}) | settings)
+
+        monkeypatch.setenv("RECOVERY_URL", url)
+        monkeypatch.setattr(Queue, "open", staticmethod(open_with_clock))
+        yield queue

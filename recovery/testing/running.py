@@ -1,0 +1,74 @@
+"""Run handlers in a test: with the real worker, a temporary database, and a clock that only the test moves."""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from recovery.app import App
+from recovery.handlers import Handler
+from recovery.model.messages import Task
+from recovery.queue import Queue
+from recovery.queue.async_queue import AsyncQueue
+from recovery.storage.clock import ManualClock
+from recovery.storage.migrate import migrate
+from recovery.worker import Outcome, Worker
+
+
+@contextmanager
+def temporary_queue(**settings: Any) -> Iterator[Queue]:
+    """Open a queue on a new SQLite file. By default it has the principal `test` and a `ManualClock`."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "recovery.db").write_bytes(_empty_database())
+        settings = {"principal": "test", "clock": ManualClock(round(time.time())), **settings}
+        with Queue.open(f"sqlite:///{folder}/recovery.db", **settings) as queue:
+            yield queue
+
+
+@cache
+def _empty_database() -> bytes:
+    with tempfile.TemporaryDirectory() as folder:
+        migrate(f"sqlite:///{folder}/recovery.db")
+        return Path(folder, "recovery.db").read_bytes()
+
+
+def run_claimable(queue: Queue, handler: Handler | App, *, queues: Sequence[str] | None = None) -> list[Outcome]:
+    """Run every task that is claimable now, and those that follow from them. Return how each attempt ended.
+
+    The clock does not move: advance it to reach a retry or a delayed task, then call this again.
+    """
+    outcomes: list[Outcome] = []
+    _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run(drain=True)
+    return outcomes
+
+
+async def run_claimable_async(
+    queue: Queue | AsyncQueue, handler: Handler | App, *, queues: Sequence[str] | None = None
+) -> list[Outcome]:
+    """The same in an async test, whose event loop the handlers then share."""
+    outcomes: list[Outcome] = []
+    await _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run_async(drain=True)
+    return outcomes
+
+
+def sent(queue: Queue, to: str | None = None) -> list[Task]:
+    """Return the tasks that were sent to a queue, or to any, in order and whatever has become of them."""
+    tasks: list[Task] = []
+    while page := queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):
+        tasks += page
+    return tasks
+
+
+class _ImpatientWorker(Worker):
+    """Drains only what is claimable, and does not rest when a handler moves the clock."""
+
+    def has_open(self) -> bool:
+        return False
+
+    def may_claim(self) -> bool:
+        return not self.stopping

@@ -1,0 +1,133 @@
+"""What `recovery work` does with the processes of a worker that has slots (clauses 4.14 and 4.15)."""
+
+import contextlib
+import signal
+import socket
+import urllib.request
+
+import pytest
+
+from recovery import Queue
+from tests.plugins.commands import line, on_sqlite, wait_for
+
+SHOP = """
+import asyncio, atexit, os, time
+from pathlib import Path
+import recovery
+
+app = recovery.App()
+atexit.register(Path("exited").touch)
+
+@app.handler("default", slots=50, backoff=0)
+async def kills(payload):
+    await asyncio.sleep(0)
+    if payload["n"] == 77:
+        os.kill(os.getpid(), 9)
+
+@app.handler("hangs", timeout_seconds=1, backoff=0)
+def hangs(payload, claim):
+    if claim.attempt == 1:
+        Path("first").write_text(str(os.getpid()))
+        time.sleep(600)
+    return Path("/proc", Path("first").read_text()).exists()
+
+@app.handler("neighbour")
+async def neighbour(payload, claim):
+    await asyncio.sleep(600 if claim.fence == 1 else 0)
+"""
+
+
+@pytest.fixture
+def queue(command):
+    (command.folder / "shop.py").write_text(SHOP)
+    with Queue.open(command.url, principal="me") as queue:
+        yield queue
+
+
+def test_4_15_one_task_in_200_kills_its_process(command, queue):
+    """It fails, the others are done at their first attempt, and the last process runs `atexit`."""
+    command.send(*(line(f"m-{n}", payload={"n": n}, max_attempts=2) for n in range(200)))
+    assert command.run("work", "--app", "shop:app", "--drain").code == 1
+    assert [task.message_id for task in queue.tasks(state="failed")] == ["m-77"]
+    assert [task.attempts for task in queue.tasks(state="done", limit=200)] == [1] * 199
+    assert (command.folder / "exited").exists()
+
+
+@pytest.mark.proof
+def test_4_15_a_task_that_may_run_once_fails_beside_the_killer(command, queue):
+    queue.send("neighbour", {}, max_attempts=1)
+    queue.send("default", {"n": 77}, max_attempts=1)
+    command.run("work", "--app", "shop:app", "--drain")
+    assert [(task.state, task.fence, "SIGKILL" in task.last_error) for task in queue.tasks()] == [
+        ("failed", 1, True)
+    ] * 2
+
+
+@on_sqlite
+def test_4_14_a_thread_outlives_its_timeout(command, queue):
+    """Its task runs again only when its process is dead, and its neighbour loses no attempt."""
+    queue.send("neighbour", {})
+    queue.send("hangs", {})
+    assert command.run("work", "--app", "shop:app", "--drain", "--grace", 0).code == 0
+    hung, neighbour = queue.tasks()
+    assert (hung.result, hung.attempts, hung.last_error) == (False, 2, "timed out after 1 s")
+    assert (neighbour.state, neighbour.attempts) == ("done", 1)
+
+
+@on_sqlite
+@pytest.mark.proof
+def test_a_second_handler_is_refused(command):
+    ran = command.run("work", "--handler", "work_of:ok", "--handler", "work_of:raises", "--drain")
+    assert (ran.code, "recovery.App" in ran.err) == (2, True)
+
+
+@on_sqlite
+@pytest.mark.proof
+def test_4_8_a_closed_terminal_costs_no_attempt(command, queue):
+    queue.send("default", {})
+    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    worker = command.working("waits", "--grace", 0, "--slots", 2)
+    signal.signal(signal.SIGHUP, inherited)
+    worker.send_signal(signal.SIGHUP)
+    assert command.end(worker).code == 0
+    assert [(task.state, task.attempts) for task in queue.tasks()] == [("pending", 0)]
+
+
+@on_sqlite
+@pytest.mark.proof
+def test_changed_code(command, queue):
+    """With --reload the new code runs, also after a syntax error. Without it, a failure says why it did not."""
+    code = command.folder / "edited.py"
+    code.write_text("def run(payload): return 1 / payload['n']")
+    reloading = command.start("work", "--handler", "edited:run", "--queue", "new", "--reload")
+    command.start("work", "--handler", "edited:run", "--queue", "old")
+
+    def ended(name, n):
+        return queue.wait(queue.send(name, {"n": n}, max_attempts=1).task_id, 60)
+
+    assert ended("new", 1).result == ended("old", 1).result == 1
+    code.write_text("def run(")
+    assert any("SyntaxError" in text for text in reloading.stderr)
+    code.write_text("def run(payload): return 2")
+    assert ended("new", 0).result == 2
+    assert "edited.py is newer than the worker" in ended("old", 0).reason
+
+
+@on_sqlite
+@pytest.mark.proof
+def test_metrics_wait_for_their_port(command, queue):
+    """The worker works meanwhile, and counts its attempts."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        worker = command.start("work", "--app", "shop:app", "--metrics", port)
+        assert any("is in use" in text for text in worker.stderr)
+        assert queue.wait(queue.send("default", {"n": 1}).task_id, 60).state == "done"
+
+    def metrics():
+        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
+            return answer.read().decode()
+        return ""
+
+    wait_for(lambda: 'recovery_running_seconds_count{queue="default"} 1.0' in metrics())
+    assert 'recovery_attempts_total{outcome="done",queue="default"} 1.0' in metrics()
+    assert 'recovery_waiting_seconds_count{queue="default"} 1.0' in metrics()
