@@ -58,6 +58,7 @@ from recovery.queue.repositories import (
     ReceiptRepository,
     TaskRepository,
 )
+from recovery.storage.autogenerate import alembic_filter
 from recovery.storage.backends import open_async_engine, open_engine, prepare_engine
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
@@ -120,6 +121,7 @@ __all__ = [
     "WorkerPause",
     "WorkerStatus",
     "WrongState",
+    "alembic_filter",
     "migrate",
     "open_async_engine",
     "open_engine",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import field, fields, is_dataclass
-from functools import cache
 from typing import Any
 
 from recovery.compat.deprecation import warn
@@ -14,7 +13,6 @@ def former_field(*, kw_only: bool = True) -> Any:
     return field(default=None, kw_only=kw_only, repr=False, compare=False, metadata={"former": True})
 
 
-@cache
 def current_fields(kind: Any) -> tuple[str, ...]:
     """Return the names of the fields of a dataclass, without the former ones."""
     return tuple(member.name for member in fields(kind) if "former" not in member.metadata)
@@ -26,8 +24,7 @@ def current_dict(record: Any) -> Any:
         return tuple(map(current_dict, record))
     if not is_dataclass(record):
         return record
-    kind: Any = type(record)
-    return {name: current_dict(getattr(record, name)) for name in current_fields(kind)}
+    return {name: current_dict(getattr(record, name)) for name in current_fields(record)}
 
 
 def join_backoff_names(backoff: Any) -> None:

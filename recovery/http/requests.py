@@ -20,7 +20,7 @@ D = TypeVar("D")
 WAIT_SECONDS_MAX: Final = 60.0
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 BODY_SECONDS: Final = 30.0
-FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to"}
+FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
 """Those of a message that follows from a task."""
 SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "hops"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from enum import Enum
-from typing import Any, Final, Literal
+from typing import Any, ClassVar, Final, Literal, Protocol
 
 from recovery.compat.fields import former_field
 
@@ -23,13 +23,29 @@ SENDER: Final = Recipient.SENDER
 ReplyTo = str | None | Literal[Recipient.SENDER]
 
 
+class Dataclass(Protocol):
+    """An instance of any dataclass."""
+
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class PydanticModel(Protocol):
+    """An instance of any model of pydantic 2."""
+
+    def model_dump(self) -> Any: ...
+
+
+Payload = dict[str, Any] | Dataclass | PydanticModel
+
+
 @dataclass(frozen=True, slots=True)
 class Envelope:
     """A message that asks for work. It is checked when it is received.
 
     `payload` is a JSON object. Times are seconds since the epoch, or a datetime with a time zone. The task expires at
     its `deadline`, or `expires_in` seconds after it can be claimed (by default 7 days). It can be claimed after `delay`
-    seconds, or at `run_at`. The reply goes to `reply_to`, and `None` asks for no reply.
+    seconds, or at `run_at`. The reply goes to `reply_to`, and `None` asks for no reply. `traceparent` names the span
+    that sends it (W3C Trace Context): by default, the current one of OpenTelemetry.
     """
 
     message_id: str
@@ -45,17 +61,19 @@ class Envelope:
     delay: float | None = field(default=None, kw_only=True)
     run_at: float | datetime | None = field(default=None, kw_only=True)
     reply_to: ReplyTo = field(default=SENDER, kw_only=True)
+    traceparent: str | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """Work that follows from a task: `queue.finish(claim, result, then=[Message("review", {…})])`.
+    """A message for `send_all`, or one that follows from a task: `finish(claim, result, then=[Message("a", {…})])`.
 
-    The other fields are those of `Queue.send`. By default, the reply goes to whoever gets that of the task.
+    The fields are those of `Queue.send`. In `then` it has no `message_id`, and by default its reply goes to whoever
+    gets that of the task.
     """
 
     to: str
-    payload: dict[str, Any] = field(repr=False, hash=False)
+    payload: Payload = field(repr=False, hash=False)
     _: KW_ONLY
     deadline: float | datetime | None = None
     expires_in: float | None = None
@@ -64,6 +82,8 @@ class Message:
     priority: int = 0
     max_attempts: int = 3
     reply_to: ReplyTo = SENDER
+    message_id: str | None = None
+    traceparent: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +126,7 @@ class Claim:
     queue: str = DEFAULT_QUEUE
     checkpoint: Any = field(default=None, repr=False, hash=False)
     available_at: float = field(default=0.0, repr=False, compare=False, kw_only=True)
+    traceparent: str | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +208,7 @@ class Task:
     retried_as: str | None = None
     parent: str | None = None
     root: str | None = None
+    traceparent: str | None = field(default=None, repr=False)
     principal: str = former_field()
     last_owner: str | None = former_field()
 

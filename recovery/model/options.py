@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.fields import TIME, Rule, integer, seconds
+from recovery.model.traces import TRACEPARENT
 
 EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
@@ -55,6 +56,9 @@ class Options:
         is_timing=True,
     )
     deadline: float | None = option(None, TIME, "Instead, when it expires.", is_timing=True)
+    traceparent: str | None = option(
+        None, TRACEPARENT, "The span that sends it (W3C Trace Context).", is_content=False, is_shown=False
+    )
 
     def changed_options(self) -> dict[str, Any]:
         """Return the options that differ from their defaults."""

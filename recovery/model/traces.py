@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import sys
+from typing import Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.fields import Rule
+
+PATTERN: Final = "^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$"
 
 
 def is_tracing() -> bool:
@@ -12,3 +19,21 @@ def is_tracing() -> bool:
     if trace is None or not hasattr(trace, "get_tracer_provider"):
         return False
     return not isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider | trace.NoOpTracerProvider)
+
+
+def current_traceparent() -> str | None:
+    """Return the caller's span in the form of W3C Trace Context, if there is one."""
+    if not is_tracing():
+        return None
+    span = sys.modules["opentelemetry.trace"].get_current_span().get_span_context()
+    return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}" if span.is_valid else None
+
+
+def _checked_traceparent(value: object, field: str) -> str:
+    if type(value) is not str or not re.fullmatch(PATTERN, value):
+        form = "00-TRACE-SPAN-FLAGS, with 32, 16 and 2 lower-case hex digits"
+        raise InvalidEnvelope(f"{field} must have the form of W3C Trace Context: {form}.", field=field)
+    return value
+
+
+TRACEPARENT: Final = Rule(_checked_traceparent, {"type": "string", "pattern": PATTERN})

@@ -9,10 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from typing import Final, TypeGuard
+from typing import Any, Final, TypeGuard
 
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model.canonical import canonical_json
+from recovery.model.conversion import Conversion, is_model
 from recovery.model.messages import DEFAULT_QUEUES
 
 KEY_BYTES_MAX: Final = 128
@@ -27,6 +28,7 @@ TIME_MAX: Final = 10**11
 
 _NUMBER_MAX: Final = 2**1024 - 2**970
 """The smallest integer that is infinite as a double."""
+_JSON_TYPES: Final = frozenset({dict, list, int, float, bool, type(None)})
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_IN_KEYS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _NOT_STORABLE: Final = re.compile(r"[\x00\ud800-\udfff]")
@@ -104,7 +106,10 @@ def checked_delay(value: object, field: str = "delay") -> float:
 
 def encoded_json(value: object, field: str, bytes_max: int) -> str:
     """Return the canonical JSON of a value that keeps clauses 2.3 and 2.4. Raises InvalidEnvelope."""
-    _check_json(value, field, bytes_max)
+    if _check_json(value, field, bytes_max):
+        value = without_models(value, field)
+        if _check_json(value, field, bytes_max):
+            raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
     text = canonical_json(value)
     try:
         size_bytes = len(text.encode())
@@ -117,8 +122,13 @@ def encoded_json(value: object, field: str, bytes_max: int) -> str:
     return text
 
 
-def _check_json(value: object, field: str, bytes_max: int) -> None:
-    """Check a value level by level. What contains itself has too many levels."""
+def without_models(value: object, field: str) -> Any:
+    """Return a value in which pydantic models and dataclasses are replaced by their JSON values."""
+    return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX)
+
+
+def _check_json(value: object, field: str, bytes_max: int) -> bool:
+    """Check a value level by level, or return True at the first model. What contains itself has too many levels."""
     level: list[object] = [value]
     count, characters = 0, 0
     for _ in range(JSON_DEPTH_MAX + 1):
@@ -127,13 +137,15 @@ def _check_json(value: object, field: str, bytes_max: int) -> None:
         for item in level:
             if isinstance(item, str):
                 characters += len(item)
+            elif type(item) not in _JSON_TYPES and is_model(item):
+                return True
             members.extend(_checked_members(item, field))
             if count + len(members) > JSON_VALUES_MAX:
                 raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
         if characters > bytes_max:
             raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
         if not members:
-            return
+            return False
         level = members
     raise _refusal(field, f"must have at most {JSON_DEPTH_MAX} levels, and not contain itself", JSON_DEPTH_MAX)
 

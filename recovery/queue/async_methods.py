@@ -39,6 +39,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
     """`Methods` for asyncio."""
 
     send = awaited(Methods.send)
+    send_all = awaited(Methods.send_all)
     receive = awaited(Methods.receive)
     receive_all = awaited(Methods.receive_all)
     claim = awaited(Methods.claim)

@@ -47,6 +47,7 @@ class InboxRepository(Repository):
     """Stores each message once, with its task, in your transaction."""
 
     send = _offered(Methods.send)
+    send_all = _offered(Methods.send_all)
     receive = _offered(Methods.receive)
     receive_all = _offered(Methods.receive_all)
 

@@ -89,6 +89,17 @@ def missing_in_first_service(method: str, path: str, names: Iterable[str]) -> st
     return f"{method} /v1{path}"
 
 
+def without_traces(body: Any) -> Any:
+    """Return a request for the service of 2c0ea14. The library adds traces by itself, so they must not fail a call."""
+    if isinstance(body, list):
+        return list(map(without_traces, body))
+    if not isinstance(body, dict):
+        return body
+    return {
+        name: without_traces(item) if name == "then" else item for name, item in body.items() if name != "traceparent"
+    }
+
+
 def from_json(kind: type[T], answer: Mapping[str, Any]) -> T:
     """Return an answer as a dataclass. Unknown fields are ignored, and missing ones get their defaults."""
     if kind is Task and "task" in answer:

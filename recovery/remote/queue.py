@@ -43,7 +43,7 @@ from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.methods.base import limited
 from recovery.queue.waking import Wake, Watches, Watching
 from recovery.remote.client import Client, in_path
-from recovery.remote.protocol import from_json, missing_in_first_service
+from recovery.remote.protocol import from_json, missing_in_first_service, without_traces
 from recovery.remote.waking import long_polling
 from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
 from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
@@ -100,6 +100,7 @@ class RemoteQueue(Queue):
         if self._is_closed:
             raise Misconfigured("This Queue is closed. Open a new one.")
         if self._is_first_service:
+            body = without_traces(body)
             self._check_offered(method, path, body)
         return self._client.call(method, path, body, **options)
 
@@ -138,11 +139,11 @@ class RemoteQueue(Queue):
         return _renewed(claim, self._use("resume", claim, repeatable=True))
 
     def checkpoint(self, claim: Claim, data: Any) -> None:
-        checked_checkpoint(claim, data)
+        data = json.loads(checked_checkpoint(claim, data))
         self._use("checkpoint", claim, repeatable=True, data=data)
 
     def finish(self, claim: Claim, result: Any, then: Sequence[Message] = ()) -> None:
-        checked_finish(claim, result, self.settings.result_bytes_max)
+        result = json.loads(checked_finish(claim, result, self.settings.result_bytes_max)[1])
         messages = [_following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
         self._use("finish", claim, repeatable=True, result=result, then=messages)
 

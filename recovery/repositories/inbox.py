@@ -15,11 +15,13 @@ from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, St
 from recovery.model import states
 from recovery.model.canonical import canonical_json, fingerprint, retry_id, retry_message_id
 from recovery.model.canonical import task_id as make_task_id
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message
+from recovery.model.conversion import is_model
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message, Payload
 from recovery.model.options import EXPIRES_IN as EXPIRES_IN
 from recovery.model.options import EXPIRES_IN_MAX as EXPIRES_IN_MAX
 from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
-from recovery.model.validation import checked_int, checked_text, encoded_json
+from recovery.model.traces import current_traceparent
+from recovery.model.validation import checked_int, checked_text, encoded_json, without_models
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import BUDGET
 from recovery.repositories.outbox import OutboxRepository
@@ -185,14 +187,23 @@ def checked_message(envelope: Envelope, auth: AuthContext, settings: Settings) -
     return _encoded(envelope, settings)
 
 
-def own_message(to: str, payload: dict[str, Any], settings: Settings, **fields: Any) -> NewMessage:
+def own_message(to: str, payload: Payload, settings: Settings, **fields: Any) -> NewMessage:
     """Check and encode a message from the principal of the queue."""
     if settings.principal is None:
         raise Misconfigured("Nobody is named as the sender. Open the queue with Queue.open(url, principal=...).")
     queue = checked_text(to, "to")
     if fields["message_id"] is None:
         fields["message_id"] = secrets.token_hex(12)
-    return _encoded(Envelope(sender=settings.principal, payload=payload, queue=queue, **fields), settings)
+    plain: Any = without_models(payload, "payload") if type(payload) is not dict and is_model(payload) else payload
+    return _encoded(Envelope(sender=settings.principal, payload=plain, queue=queue, **fields), settings)
+
+
+def listed_message(message: Message, field_name: str, settings: Settings) -> NewMessage:
+    """Check and encode an item of the list `field_name`."""
+    if type(message) is not Message:
+        raise InvalidEnvelope(f"{field_name} must have objects of the class Message.", field=field_name)
+    fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}
+    return own_message(settings=settings, **fields)
 
 
 def _encoded(envelope: Envelope, settings: Settings) -> NewMessage:
@@ -213,6 +224,7 @@ def _encoded(envelope: Envelope, settings: Settings) -> NewMessage:
         reply_to=_recipient(envelope),
         **checked_options(envelope),
     )
+    message.traceparent = message.traceparent or current_traceparent()
     message.fingerprint = fingerprint(message.payload, _identity(message))
     return message
 
@@ -223,10 +235,9 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Settings
         raise InvalidEnvelope(f"then must be a list of up to {THEN_MAX} messages.", field="then", limit=THEN_MAX)
     new = []
     for position, message in enumerate(then):
-        if type(message) is not Message:
-            raise InvalidEnvelope("then must have objects of the class Message.", field="then")
-        fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}
-        one = own_message(fields.pop("to"), fields.pop("payload"), settings, message_id=None, **fields)
+        one = listed_message(message, "then", settings)
+        if message.message_id is not None:
+            raise InvalidEnvelope("A message in then gets its id from the task. Leave out message_id.", field="then")
         one.message_id = f"{THEN_PREFIX}{task_id}:{position}"
         one.task_id = make_task_id(one.sender, one.message_id)
         one.inherits_recipient = message.reply_to is SENDER
@@ -236,7 +247,7 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Settings
 
 def make_child(message: NewMessage, parent: Any) -> NewMessage:
     """Return a message that stands below the row of a task. It may be called again, if the transaction is repeated."""
-    own = replace(message, parent=parent)
+    own = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
     own.fingerprint = fingerprint(message.payload, _identity(message) | {"parent": parent.task_id})
     own.hops = parent.hops + 1  # Whatever the message says (clause 6.1).
     if message.inherits_recipient:

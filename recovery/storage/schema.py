@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0004"
+VERSION: Final = "0005"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -96,6 +96,7 @@ def _inbox(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("hops", sa.Integer, nullable=False),
         sa.Column("parent", sa.BigInteger),
         sa.Column("root", sa.BigInteger),
+        sa.Column("traceparent", sa.Text),
         sa.Index(f"ix_{prefix}inbox_task_id", "task_id", unique=True),
         sa.Index(
             f"ix_{prefix}inbox_root",

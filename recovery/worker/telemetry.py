@@ -18,6 +18,11 @@ def span(claim: Claim) -> AbstractContextManager[None]:
 @contextmanager
 def _span(claim: Claim) -> Iterator[None]:
     from opentelemetry import trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    sent_in = TraceContextTextMapPropagator().extract({"traceparent": claim.traceparent or ""})
+    sender = trace.get_current_span(sent_in).get_span_context()
+    links = [trace.Link(sender)] if sender.is_valid else []
 
     attributes: dict[str, Any] = {
         "messaging.system": "recovery",
@@ -30,7 +35,7 @@ def _span(claim: Claim) -> Iterator[None]:
     options: dict[str, Any] = {"record_exception": False, "set_status_on_exception": False}
     tracer = trace.get_tracer("recovery")
     with tracer.start_as_current_span(
-        f"process {claim.queue}", kind=trace.SpanKind.CONSUMER, attributes=attributes, **options
+        f"process {claim.queue}", kind=trace.SpanKind.CONSUMER, attributes=attributes, links=links, **options
     ) as current:
         try:
             yield

@@ -10,7 +10,7 @@ from recovery.model.options import OPTIONS, STORED_OPTIONS
 from recovery.remote import RemoteQueue
 from tests.plugins.commands import on_sqlite
 
-SAMPLES = {"run_at": 1500.0, "deadline": 5000.0}
+SAMPLES = {"traceparent": f"00-{1:032}-{2:016}-01", "run_at": 1500.0, "deadline": 5000.0}
 """A value for each option that does not take just any text or small number."""
 
 
@@ -38,7 +38,7 @@ def test_every_way_in_has_the_same_options_and_filters():
     """A field that is not declared as an option or a criterion would be dropped on the way to the service."""
     options = {*OPTIONS, "payload", "reply_to"}
     assert names(Queue.send) == options | {"to", "message_id", "parent"}
-    assert {field.name for field in fields(Message)} == options | {"to"}
+    assert {field.name for field in fields(Message)} == options | {"to", "message_id"}
     assert {field.name for field in fields(Envelope)} == options | {"queue", "message_id", "sender", "hops", "kind"}
     assert names(Queue.tasks) == {*CRITERIA, "newest", "limit", "after"}
 

@@ -1,22 +1,34 @@
 """Spans for OpenTelemetry."""
 
+import asyncio
+
+import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
+from recovery import AsyncQueue, InvalidEnvelope, Message, Queue
+from recovery.handlers import Finish
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, envelope
+from tests.plugins.service import ApiInThread
+from tests.service.test_releases import older
 
 
-@on_sqlite  # A process has one provider for ever.
-def test_each_attempt_is_a_span(queue):
+@pytest.fixture
+def spans(monkeypatch):
+    """Configures tracing for one test: `set_tracer_provider` would last for ever."""
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    return exporter
+
+
+@on_sqlite
+def test_each_attempt_is_a_span(queue, spans):
     """It has the queue and the ids, and of an error only its class."""
-    spans = InMemorySpanExporter()
-    provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(spans))
-    trace.set_tracer_provider(provider)
     queue.receive_all([envelope("m-1"), envelope("m-2", max_attempts=1)], AUTH)
 
     def handler(payload, claim):
@@ -27,4 +39,39 @@ def test_each_attempt_is_a_span(queue):
     first, second = spans.get_finished_spans()
     assert (first.name, first.attributes["messaging.message.id"]) == ("process default", "m-1")
     assert (second.attributes["error.type"], "secret" in second.to_json()) == ("ValueError", False)
+    assert first.links == ()
+
+
+def test_an_attempt_links_to_the_span_that_sent_it(open_queue, database_url, clock, spans):
+    """Also from asyncio, and for what follows from it. Sent again in another trace, it is a duplicate."""
+    queue, tracer = open_queue(principal="shop"), trace.get_tracer("shop")
+
+    async def send():
+        async with AsyncQueue.open(database_url, principal="shop", clock=clock) as sender:
+            await sender.send("default", {"first": True}, message_id="m")
+
+    with tracer.start_as_current_span("order") as order:
+        asyncio.run(send())
+    with tracer.start_as_current_span("again"):
+        assert queue.send("default", {"first": True}, message_id="m").duplicate
     spans.clear()
+    Worker(queue, lambda payload: Finish(None, [Message("default", {})] if payload else [])).run(drain=True)
+    first, following = spans.get_finished_spans()
+    sent = order.get_span_context()
+    assert [(link.context.trace_id, link.context.span_id) for link in first.links] == [(sent.trace_id, sent.span_id)]
+    assert following.links[0].context == first.links[0].context
+    with pytest.raises(InvalidEnvelope, match="traceparent"):
+        queue.send("default", {}, traceparent="order")
+
+
+@on_sqlite
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_trace_goes_through_a_service_that_takes_it(queue, database_url, spans, monkeypatch, is_old):
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("shop", sends_to=["default"], works_on=["default"]))
+    with ApiInThread(database_url, *[older] * is_old) as api, Queue.open(api.url) as remote:
+        with trace.get_tracer("shop").start_as_current_span("order") as order:
+            remote.send("default", {})
+            remote.send_all([Message("default", {})])
+            remote.finish(remote.claim("w"), None, then=[Message("default", {})])
+        span_id = f"{order.get_span_context().span_id:016x}"
+        assert [span_id in (task.traceparent or "") for task in queue.tasks()] == [not is_old] * 3

@@ -37,7 +37,11 @@ class MethodsBase:
 
 def limited(items: Iterable[R], field: str) -> Iterator[R]:
     """Yield the items of a batch. Raises InvalidEnvelope for more than 10,000."""
-    for index, item in enumerate(items):
+    try:
+        iterator = iter(items)
+    except TypeError as error:
+        raise InvalidEnvelope(f"{field} must be a list or another iterable.", field=field) from error
+    for index, item in enumerate(iterator):
         if index == BATCH_MAX:
             raise InvalidEnvelope(f"{field} must have at most {BATCH_MAX} items.", field=field, limit=BATCH_MAX)
         yield item

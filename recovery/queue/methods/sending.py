@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import Any
 
 import sqlalchemy as sa
 
-from recovery.model.messages import SENDER, Ack, AuthContext, Claim, Envelope, ReplyTo
+from recovery.errors import InvalidEnvelope
+from recovery.model.messages import SENDER, Ack, AuthContext, Claim, Envelope, Message, Payload, ReplyTo
 from recovery.model.options import OPTIONS
 from recovery.queue.methods.base import MethodsBase, limited
 from recovery.repositories import InboxRepository
-from recovery.repositories.inbox import NewMessage, checked_message, own_message
+from recovery.repositories.inbox import NewMessage, checked_message, listed_message, own_message
 
 
 class Sending(MethodsBase):
@@ -21,7 +21,7 @@ class Sending(MethodsBase):
     def send(
         self,
         to: str,
-        payload: dict[str, Any],
+        payload: Payload,
         *,
         message_id: str | None = None,
         deadline: float | datetime | None = None,
@@ -32,8 +32,11 @@ class Sending(MethodsBase):
         max_attempts: int = 3,
         reply_to: ReplyTo = SENDER,
         parent: Claim | None = None,
+        traceparent: str | None = None,
     ) -> Ack:
         """Store a message for the queue `to`, from the principal of this queue. It is durable when this returns.
+
+        `payload` is a dict, a pydantic model or a dataclass.
 
         With a `message_id` of your own you can send it again if you are not sure: that changes nothing, and returns
         `duplicate=True`. With a claim as `parent`, the new task stands below the claimed one. `Envelope` describes the
@@ -43,6 +46,19 @@ class Sending(MethodsBase):
         arguments = locals()
         fields = {name: arguments[name] for name in ("message_id", "reply_to", *OPTIONS)}
         return self._receive_below(own_message(to, payload, self.settings, **fields), parent)
+
+    def send_all(self, messages: Iterable[Message]) -> list[Ack]:
+        """Store up to 10,000 messages from the principal of this queue in one transaction: all or none.
+
+        Give each a `message_id` if you may have to send them again. Raises what `send` raises.
+        """
+        checked = []
+        for index, message in enumerate(limited(messages, "messages")):
+            try:
+                checked.append(listed_message(message, "messages", self.settings))
+            except InvalidEnvelope as error:
+                raise InvalidEnvelope(f"messages[{index}]: {error}", field=error.field, limit=error.limit) from None
+        return self._receive(checked)
 
     def receive(self, envelope: Envelope, auth: AuthContext, *, parent: Claim | None = None) -> Ack:
         """Store a message from a program that you have authenticated. It is durable when this returns.
