@@ -13,7 +13,6 @@ from typer.core import TyperCommand
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.cli.local_file import default_url_with_hint
-from recovery.cli.terminal import one_line as one_line
 from recovery.model.canonical import REPLY_PREFIX, reply_id
 from recovery.model.fields import parse_span
 from recovery.model.suggestions import suggested, suggesting

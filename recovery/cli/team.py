@@ -19,7 +19,8 @@ from typing import Any, Final
 
 from recovery import Queue, handlers
 from recovery.app import App
-from recovery.cli.options import ID_CHARACTERS, one_line, opened_when_there
+from recovery.cli.options import ID_CHARACTERS, opened_when_there
+from recovery.cli.terminal import one_line, reserve_output
 from recovery.errors import Misconfigured
 from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
@@ -73,9 +74,7 @@ class Team:
         return opened_when_there(Queue, self.url, self.table_prefix, **self.settings)
 
     def _work(self, number: int, pipe: metrics.AttemptPipe | None, note: Note) -> int:
-        output = os.dup(1)
-        os.dup2(2, 1)  # Whatever handlers and their subprocesses print stays out of the report.
-        sys.stdout = sys.stderr
+        output = reserve_output().fileno()
         with self._open() as queue:
             try:
                 worker = self._new_worker(queue, number)

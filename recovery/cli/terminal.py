@@ -80,7 +80,7 @@ def _parts(line: str, cells_max: int) -> Iterator[str]:
 
 def reserve_output() -> TextIO:
     """Return standard output for our report alone. What users' code and its programs print goes to standard error."""
-    output = os.fdopen(os.dup(1), "w", encoding=sys.stdout.encoding, errors="backslashreplace")
+    output = os.fdopen(os.dup(1), "w", encoding=sys.stdout.encoding, errors="backslashreplace", closefd=False)
     os.dup2(2, 1)
     sys.stdout = sys.stderr
     return output

@@ -12,10 +12,13 @@ from recovery import Queue, handlers
 from recovery.agents.agent import AgentHandler
 from recovery.agents.command import CommandHandler
 from recovery.app import SLOTS_MAX, App
+from recovery.cli.files import read_text
 from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
+from recovery.cli.terminal import one_line
 from recovery.errors import Misconfigured
 from recovery.model.messages import DEFAULT_QUEUES
+from recovery.model.validation import JSON_BYTES_MAX
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
 from recovery.worker import FAILURES_MAX
 from recovery.worker.processes import Processes
@@ -139,7 +142,7 @@ def work(
     if agent is not None and slots > 1 and worktree is None:
         raise typer.BadParameter("Agents work in a folder one at a time. For --slots, add --worktree.")
     place: dict[str, Any] = {"folder": folder, "repository": worktree}
-    rules = "" if instructions is None else instructions.read_text()
+    rules = "" if instructions is None else read_text(str(instructions), JSON_BYTES_MAX)
 
     def make_handler(queue: Queue) -> handlers.Handler | App:
         if app:
@@ -170,7 +173,7 @@ def work(
     )
     if not (drain or once):
         print(
-            f"Waiting for tasks of {', '.join(queues or app or DEFAULT_QUEUES)} in {shown(url)}",
+            f"Waiting for tasks of {one_line(', '.join(queues or app or DEFAULT_QUEUES))} in {shown(url)}",
             file=sys.stderr,
             flush=True,
         )

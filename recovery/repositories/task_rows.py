@@ -17,6 +17,7 @@ from recovery.repositories.leases import claimable_rows
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables
 
+TASK_FIELDS: Final = frozenset(Task.__slots__)
 CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.__slots__)
 
 
@@ -100,7 +101,7 @@ def as_task(row: Any) -> Task:
     """Return the record of a row of `TaskRepository.stored`. A payload that cannot be read is left out."""
     result = None if row.result is None else json.loads(row.result)
     is_done = row.state == states.DONE
-    values = {name: getattr(row, name) for name in Task.__slots__ if name in row._fields}
+    values = {name: value for name, value in zip(row._fields, row, strict=True) if name in TASK_FIELDS}
     payload = decoded(row.payload)
     values |= {"payload": None if payload is UNREADABLE else payload, "result": result if is_done else None}
     values |= {"message_id": own_message_id(row.message_id), "retry_of": retried_task_id(row.message_id)}

@@ -339,7 +339,7 @@ class TaskRepository(LeaseRepository):
         is_retry = is_among(inbox.c.task_id, "task_ids", is_one=len(retries) == 1)
         stored = self.execute(sa.select(inbox.c.task_id).where(is_retry), **among_parameter("task_ids", list(retries)))
         retried_as = {retries[row.task_id]: row.task_id for row in stored}
-        return [replace(task, retried_as=retried_as.get(task.task_id)) for task in tasks]
+        return [replace(task, retried_as=new) if (new := retried_as.get(task.task_id)) else task for task in tasks]
 
     def stored(self, task_id: str) -> Any:
         """Return the row of a task, with its message and its result, or None."""
