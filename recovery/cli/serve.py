@@ -25,6 +25,8 @@ from recovery.worker.processes import Job, Note, Processes
 
 GRACE_SECONDS: Final = 10.0
 """How long the service and its workers may take to end."""
+KEEP_ALIVE_SECONDS: Final = 620
+"""Longer than load balancers keep an idle connection (1 to 10 minutes), or they answer 502 now and then."""
 
 Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Where to listen.")]
 AllowHost = Annotated[
@@ -92,7 +94,9 @@ def service_job(
         app = service.app(
             [*Api(service).routes(), *page.routes()], [host, "localhost", "127.0.0.1", "::1", *(allow_host or ())]
         )
-        server = uvicorn.Server(uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=3))
+        server = uvicorn.Server(
+            uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=3, timeout_keep_alive=KEEP_ALIVE_SECONDS)
+        )
         service.is_ending = lambda: server.should_exit
         server.run([listener])
         return 0

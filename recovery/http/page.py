@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, TypeAlias
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.requests import Request
@@ -78,7 +78,7 @@ class Page:
         return [
             Route("/", self._for_people(self.overview)),
             Route("/tasks", self._for_people(self.list_tasks)),
-            Route("/tasks/{task}", self._for_people(self.task), methods=["GET", "POST"]),
+            Route("/tasks/{task:path}", self._for_people(self.task), methods=["GET", "POST"]),
             Route("/queues", self._for_people(self.change_queue), methods=["POST"]),
             Route("/login", self.login, methods=["GET", "POST"]),
             Route("/login/{code}", self.login_once, methods=["GET"]),
@@ -107,7 +107,8 @@ class Page:
         return self._render("error", request, problem.status, problem=problem)
 
     def _render(self, name: str, request: Request, status: int = 200, **values: Any) -> Response:
-        here = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+        query = urlencode(request.query_params.multi_items())
+        here = quote(request.scope["path"]) + (f"?{query}" if query else "")
         common = {"here": here, "form": form_token(request), "now": time.time(), "access": None}
         text = self._templates.get_template(f"{name}.html").render(common | values)
         return HTMLResponse(text, status, HEADERS)

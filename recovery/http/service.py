@@ -20,10 +20,11 @@ from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute
+from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from recovery.errors import NotFound
+from recovery.http.health import HEALTH_PATH, Health
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import owner_prefix
 from recovery.model.canonical import task_id
@@ -70,8 +71,9 @@ class Service:
             response.headers.update(error.headers or {})  # `Allow` after a wrong method.
             return response
 
+        health = Health(lambda: self.call(self.queue.task, "0"))
         return Starlette(
-            routes=list(routes),
+            routes=[Route(HEALTH_PATH, health.answer), *routes],
             middleware=[Middleware(KnownHosts, hosts=frozenset(map(str.lower, hosts)))],
             exception_handlers={HTTPException: refused},
             lifespan=lifespan,
@@ -143,7 +145,7 @@ class KnownHosts:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        if scope["type"] == "http":
+        if scope["type"] == "http" and scope["path"] != HEALTH_PATH:
             name = re.sub(r":\d+$", "", Headers(scope=scope).get("host", "")).strip("[]").lower()
             if name not in self._hosts:
                 problem = Problem(400, "The service is not known under this name. Start it with --allow-host NAME.")

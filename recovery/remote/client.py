@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import random
-import re
 import ssl
 import time
-import urllib.error
-import urllib.request
+from contextlib import suppress
 from typing import Any, Final
-from urllib.parse import quote
 
 import sqlalchemy as sa
+import urllib3
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, ProtocolError, ProxyError
 
 from recovery import errors
 from recovery.model.messages import Claim
+from recovery.remote.connections import Connections
 from recovery.remote.protocol import PROTOCOL, PROTOCOL_HEADER
+from recovery.remote.tokens import read_token, with_token
 from recovery.storage.backends import BUSY_SECONDS
-from recovery.storage.settings import service_token
 
 ANSWER_SECONDS: Final = 30.0
 """How long an answer may take."""
@@ -27,6 +26,7 @@ PAUSE_SECONDS: Final = (0.1, 0.5)
 """How long to wait before a request is sent again."""
 LOST: Final = "The answer of the service was lost. The change is either stored or not: look before you call again."
 REPEAT: Final = "The answer of the service was lost. Do the same again, with the same id or claim. It is stored once."
+HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
 """What the service answers if it has understood the request."""
 
@@ -40,24 +40,21 @@ class Refused(Exception):
 
 
 class Client:
-    """Sends requests with a token: that in RECOVERY_TOKEN, or the password of the URL."""
+    """Sends requests with a token: the password of the URL, else that of RECOVERY_TOKEN_FILE or RECOVERY_TOKEN."""
 
     def __init__(self, url: sa.URL) -> None:
-        token = str(url.password or service_token() or "").strip()
-        if not re.fullmatch("[!-~]+", token) or url.host is None:
-            raise errors.Misconfigured(
-                "A service needs a token. Set RECOVERY_TOKEN to what `recovery token create` prints."
-            )
-        self.url = url.set(username="", password=token)
+        if url.host is None:
+            raise errors.Misconfigured("The URL of the service has no host. Write https://HOST")
+        self.url = with_token(url)
+        self._token = read_token(self.url)
         place = sa.URL.create(url.drivername, host=url.host, port=url.port, database=url.database)
-        self._base_url = place.render_as_string().rstrip("/").removesuffix("/v1")
+        self._connections = Connections(place.render_as_string().rstrip("/").removesuffix("/v1"))
         self.bytes_max = 0
         """How much a request may have, if that is known."""
-        self._headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-        self._headers[PROTOCOL_HEADER] = str(PROTOCOL)
-        # On macOS, a forked process must not ask the system for its proxies.
-        proxies = urllib.request.ProxyHandler(urllib.request.getproxies_environment())
-        self._opener = urllib.request.build_opener(proxies, _NoRedirects)
+
+    def close(self) -> None:
+        """Close the connections."""
+        self._connections.close()
 
     def call(
         self,
@@ -102,34 +99,54 @@ class Client:
             time.sleep(random.uniform(*PAUSE_SECONDS))
 
     def _once(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
-        request = urllib.request.Request(f"{self._base_url}/v1{path}", data, self._headers, method=method)
+        token = self._token
         try:
-            with self._opener.open(request, timeout=timeout) as answer:
-                text = answer.read()
-            return json.loads(text) if text else None
-        except urllib.error.HTTPError as error:
-            with error:
-                raise self._refusal(method, error) from None
-        except urllib.error.URLError as error:  # The request was not sent.
-            if isinstance(error.reason, ssl.SSLCertVerificationError):
-                raise errors.Misconfigured(
-                    "The certificate of the service is not trusted. SSL_CERT_FILE names a file with its authority."
-                ) from error
-            raise self._unreachable(getattr(error.reason, "strerror", None)) from error
-        except (OSError, http.client.HTTPException, ValueError) as error:
-            raise self._lost(method) from error
+            answer = self._send(method, path, data, timeout)
+            if answer.status == 401:  # The token may have been replaced in its file.
+                self._token = read_token(self.url)
+                if self._token != token:
+                    answer = self._send(method, path, data, timeout)
+        except HTTPError as error:
+            raise self._failure(method, error) from error
+        if answer.status >= 300:
+            raise self._refusal(method, answer)
+        try:
+            return None if answer.status == 204 else json.loads(answer.data)
+        except ValueError:
+            raise self._lost(method) from None
+
+    def _send(self, method: str, path: str, data: bytes | None, timeout: float) -> urllib3.BaseHTTPResponse:
+        request = (method, f"/v1{path}", data, HEADERS | {"Authorization": f"Bearer {self._token}"}, timeout)
+        if method != "POST" and timeout == ANSWER_SECONDS:  # A long poll must not take twice its time.
+            with suppress(ProtocolError):  # The other side may have closed a kept connection just now.
+                return self._connections.request(*request)
+        return self._connections.request(*request)
+
+    def _failure(self, method: str, error: BaseException) -> errors.RecoveryError:
+        """Return the error for a request that got no answer."""
+        if isinstance(error, ProxyError):  # urllib3 also says this of a connection that breaks after the request.
+            error = error.original_error
+        if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
+            return errors.Misconfigured(
+                "The certificate of the service is not trusted. SSL_CERT_FILE names a file with its authority."
+            )
+        if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
+            return self._unreachable(getattr(error.__cause__, "strerror", None))
+        return self._lost(method)
 
     def _unreachable(self, reason: str | None = None) -> errors.Unavailable:
         why = f" ({reason})" if reason else ""
-        return errors.Unavailable(f"{self._base_url} does not answer{why}. Nothing was changed. Call again later.")
+        return errors.Unavailable(
+            f"{self._connections.name} does not answer{why}. Nothing was changed. Call again later."
+        )
 
     def _lost(self, method: str) -> errors.RecoveryError:
         return self._unreachable() if method == "GET" else errors.CommitUnknown(LOST)
 
-    def _refusal(self, method: str, answer: urllib.error.HTTPError) -> Exception:
+    def _refusal(self, method: str, answer: urllib3.BaseHTTPResponse) -> Exception:
         """Return the error for an answer that is no success."""
         try:
-            problem = json.loads(answer.read())
+            problem = json.loads(answer.data)
             kind = getattr(errors, str(problem.get("error")), None)
             if kind in (
                 errors.Busy,
@@ -141,28 +158,25 @@ class Client:
             ):
                 failure: errors.RecoveryError = kind(problem["detail"])
                 return failure
-            if answer.code in REFUSED_STATUSES and "detail" in problem:
-                return Refused(answer.code, problem)
-        except (ValueError, AttributeError, KeyError, OSError, http.client.HTTPException):
+            if answer.status in REFUSED_STATUSES and "detail" in problem:
+                return Refused(answer.status, problem)
+        except (ValueError, AttributeError, KeyError):
             pass  # It is not from our service, but perhaps from a proxy before it.
-        if answer.code == 413:
+        if answer.status == 413:
             return errors.InvalidEnvelope(
                 "A proxy refuses a request of this size. Raise its limit (client_max_body_size)."
             )
-        if answer.code in (500, 502, 503, 504):
+        if answer.status >= 500:
             return self._lost(method)
-        if answer.code in (408, 429) or self.bytes_max:  # The service was at this URL before.
+        if answer.status in (408, 429) or self.bytes_max:  # The service was at this URL before.
             return self._unreachable()
+        if answer.status == 407:
+            return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
         if location := answer.headers.get("Location"):
             return errors.Misconfigured(f"The service is at another address. Use {location.partition('/v1/')[0]}")
-        return errors.Misconfigured(f"No service of recovery is at this URL: it answers with status {answer.code}.")
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Never send the token to another address."""
-
-    def redirect_request(self, *_: Any) -> None:
-        return None
+        return errors.Misconfigured(
+            f"No service of recovery is at {self._connections.name}: it answers with status {answer.status}."
+        )
 
 
 def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.RecoveryError:
@@ -183,8 +197,3 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
     }
     refused = errors.InvalidEnvelope(sentence, field=problem.get("field", ""), limit=problem.get("limit"))
     return by_status.get(refusal.status, refused)
-
-
-def in_path(name: str) -> str:
-    """Return a name as a part of a path."""
-    return quote(name, safe="")

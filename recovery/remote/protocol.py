@@ -13,6 +13,7 @@ from enum import Enum
 from functools import cache
 from types import UnionType
 from typing import Any, Final, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
+from urllib.parse import quote
 
 from recovery.model.messages import Task
 
@@ -98,6 +99,11 @@ def without_traces(body: Any) -> Any:
     return {
         name: without_traces(item) if name == "then" else item for name, item in body.items() if name != "traceparent"
     }
+
+
+def in_path(name: str) -> str:
+    """Return a name as a part of a path. Unescaped, `.` and `..` would be resolved on the way."""
+    return quote(name, safe="").replace(".", "%2E")
 
 
 def from_json(kind: type[T], answer: Mapping[str, Any]) -> T:

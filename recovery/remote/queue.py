@@ -15,7 +15,15 @@ from urllib.parse import parse_qs, urlencode
 import sqlalchemy as sa
 
 from recovery.compat.deprecation import takes_settle
-from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized, WrongState
+from recovery.errors import (
+    InvalidEnvelope,
+    Misconfigured,
+    NotFound,
+    RecoveryError,
+    Unauthorized,
+    Unavailable,
+    WrongState,
+)
 from recovery.model.exchange import Exchange, Exchanged, Update
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import (
@@ -42,8 +50,7 @@ from recovery.operations.explain import Explanation
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.methods.base import limited
 from recovery.queue.waking import Wake, Watches, Watching
-from recovery.remote.client import Client, in_path
-from recovery.remote.protocol import from_json, missing_in_first_service, without_traces
+from recovery.remote.protocol import from_json, in_path, missing_in_first_service, without_traces
 from recovery.remote.waking import long_polling
 from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
 from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
@@ -52,6 +59,7 @@ from recovery.storage.transactions import Transactions
 
 WAIT_SECONDS: Final = 50.0
 """For how long a request may ask the service to wait. Many proxies end those that take a minute."""
+ASK_AGAIN_SECONDS: Final = 0.2
 WATCH_SECONDS: Final = 20.0
 WATCHED_ENDS_MAX: Final = 16
 """How many coroutines in `wait` get a long poll, which takes a thread. Any others only poll."""
@@ -66,7 +74,16 @@ class RemoteQueue(Queue):
     _is_first_service = False
 
     def __init__(self, url: sa.URL, **settings: Any) -> None:
+        from recovery.remote.client import Client  # Programs that use a database never import urllib3.
+
         self._client = Client(url)
+        try:
+            self._set_up(settings)
+        except BaseException:
+            self.close()
+            raise
+
+    def _set_up(self, settings: dict[str, Any]) -> None:
         try:
             token = self._call("GET", "/token")
         except NotFound as error:
@@ -92,6 +109,7 @@ class RemoteQueue(Queue):
 
     def close(self) -> None:
         self._is_closed = True
+        self._client.close()
 
     def _url(self) -> sa.URL:
         return self._client.url
@@ -223,7 +241,12 @@ class RemoteQueue(Queue):
         until = time.monotonic() + timeout_seconds
         while True:
             left = max(0.0, until - time.monotonic())
-            if (task := self._ended(task_id, by, min(left, WAIT_SECONDS))) is not None:
+            try:
+                task = self._ended(task_id, by, min(left, WAIT_SECONDS))
+            except Unavailable:  # A proxy may have ended the long poll. If the service is away, this raises too.
+                time.sleep(min(left, ASK_AGAIN_SECONDS))
+                task = self._ended(task_id, by)
+            if task is not None:
                 return task
             if left == 0:
                 raise TimeoutError(NOT_ENDED)

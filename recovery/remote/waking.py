@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from recovery.errors import NotFound
+from recovery.errors import InvalidEnvelope, NotFound
 
 REST_SECONDS: Final = (0.02, 0.25)
 """The pause after an answer: at first, and at most while the answers come at once because the worker is behind."""
@@ -29,7 +29,7 @@ def long_polling(poll: Callable[[], object], wake: Callable[[], object]) -> Iter
             try:
                 answer = poll()
             except Exception as error:  # noqa: BLE001 - the caller's own poll reports an outage
-                rest_seconds = OLDER_SERVICE_SECONDS if isinstance(error, NotFound) else RETRY_SECONDS
+                rest_seconds = OLDER_SERVICE_SECONDS if isinstance(error, NotFound | InvalidEnvelope) else RETRY_SECONDS
                 continue
             has_waited = time.monotonic() - began > shortest
             rest_seconds = shortest if has_waited else min(rest_seconds + shortest, longest)

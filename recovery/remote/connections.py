@@ -1,0 +1,104 @@
+"""Kept-alive connections to the service, directly or through the proxy that the environment names."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Any, Final
+from urllib.parse import unquote
+from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
+
+import urllib3
+from urllib3.exceptions import LocationValueError
+from urllib3.util import Url, parse_url
+
+from recovery.errors import Misconfigured
+from recovery.storage.transactions import reset_after_fork
+
+IDLE_CONNECTIONS_MAX: Final = 256
+SOCKET_OPTIONS: Final = [
+    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
+    # Routers forget a connection that is silent for minutes, and tell nobody.
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    *(
+        (socket.IPPROTO_TCP, getattr(socket, name), 45)
+        for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE")
+        if hasattr(socket, name)
+    ),
+]
+_inherited: list[urllib3.PoolManager] = []
+"""Pools of the parent process. Closing one takes a lock that a thread may have held at the fork."""
+
+
+class Connections:
+    """Can be shared between threads, and used after a fork. Nothing is repeated, and no redirect is followed."""
+
+    def __init__(self, base_url: str) -> None:
+        self._base_url = base_url
+        try:
+            self._proxy = _proxy_for(parse_url(base_url))
+        except LocationValueError:
+            raise Misconfigured(
+                "The URL of the service or of the proxy cannot be read. Write http://HOST:PORT"
+            ) from None
+        self.name = base_url if self._proxy is None else f"{base_url} (through the proxy {self._proxy.netloc})"
+        self._pools = self._new_pools()
+        reset_after_fork(self)
+
+    def _new_pools(self) -> urllib3.PoolManager:
+        options: dict[str, Any] = {"maxsize": IDLE_CONNECTIONS_MAX, "socket_options": SOCKET_OPTIONS, "retries": False}
+        if self._proxy is None:
+            return urllib3.PoolManager(**options)
+        login = urllib3.make_headers(proxy_basic_auth=unquote(self._proxy.auth or ""))
+        return urllib3.ProxyManager(f"{self._proxy.scheme}://{self._proxy.netloc}", proxy_headers=login, **options)
+
+    def request(
+        self, method: str, path: str, data: bytes | None, headers: dict[str, str], answer_seconds: float
+    ) -> urllib3.BaseHTTPResponse:
+        """Send a request, and read the whole answer. Raises the errors of urllib3."""
+        url = self._base_url + path
+        return self._pools.urlopen(method, url, redirect=False, body=data, headers=headers, timeout=answer_seconds)
+
+    def close(self) -> None:
+        """Close idle connections now, and the others when their requests end."""
+        self._pools.connection_from_url(self._base_url).close()
+
+    def reset(self) -> None:
+        """In a forked child: leave the parent's connections alone, and open new ones."""
+        _inherited.append(self._pools)
+        self._pools = self._new_pools()
+
+
+def _proxy_for(service: Url) -> Url | None:
+    """Return the proxy for a service. One on this computer has none, so that its token stays here."""
+    # On macOS, a forked process must not ask the system for its proxies.
+    proxies = getproxies_environment()
+    address = proxies.get(str(service.scheme), "").strip()
+    if not address or proxy_bypass_environment(service.netloc, proxies) or _is_local(str(service.host).strip("[]")):
+        return None
+    proxy = parse_url(address if "://" in address else f"http://{address}")
+    if proxy.scheme not in ("http", "https") or not proxy.host:
+        raise Misconfigured(
+            f"{service.scheme}_proxy must be an HTTP proxy. To go without, add the service to no_proxy."
+        )
+    return proxy
+
+
+def _is_local(host: str) -> bool:
+    """Whether a name or an address is one of this computer's."""
+    if host.rstrip(".").rpartition(".")[2] == "localhost":
+        return True
+    try:
+        targets = socket.getaddrinfo(host, 1, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):  # In a company, often only the proxy can look up other names.
+        return False
+    for family, kind, _, _, target in targets:
+        address = ip_address(str(target[0]).removeprefix("::ffff:"))
+        if address.is_loopback or address.is_unspecified:
+            return True
+        with suppress(OSError), socket.socket(family, kind) as probe:
+            probe.connect(target)  # Sends nothing: it only chooses the address from which it would.
+            if probe.getsockname()[0] == target[0]:
+                return True
+    return False

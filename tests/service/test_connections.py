@@ -1,0 +1,148 @@
+"""What stands between a client and the service: kept connections, forks, proxies and health checks."""
+
+import base64
+import socket
+import subprocess
+import sys
+from urllib.parse import urlsplit
+
+import pytest
+from starlette.responses import Response
+
+from recovery import CommitUnknown, Misconfigured, Queue, Unavailable
+from recovery.storage.database import url_of
+from recovery.worker import Worker
+from tests.plugins.commands import ROOT, on_sqlite, wait_for
+from tests.plugins.service import ApiInThread
+
+pytestmark = on_sqlite
+FORKS = """
+import os, sys
+import recovery.cli.app, recovery.remote
+assert "urllib3" not in sys.modules
+with recovery.Queue.open(sys.argv[1]) as queue:
+    child = os.fork()
+    for number in range(5):
+        assert queue.task(queue.send("code", {"child": child}).task_id).payload == {"child": child}
+    if child:
+        assert os.wait()[1] == 0 and len(queue.tasks()) == 10
+"""
+
+
+class Gateway:
+    """Stands before the service, also as a proxy. It records requests, and `answer` may reply in its place."""
+
+    def __init__(self):
+        self.requests, self.answer = [], lambda _: None
+
+    def wrap(self, app):
+        async def wrapped(scope, receive, send):
+            if scope["type"] != "http":
+                return await app(scope, receive, send)
+            self.requests.append(scope)
+            headers = dict(scope["headers"]) | {b"host": b"localhost"}
+            passed = scope | {"path": urlsplit(scope["path"]).path, "headers": list(headers.items())}
+            return await (self.answer(scope) or app)(passed, receive, send)
+
+        return wrapped
+
+
+@pytest.fixture
+def gateway(database_url, token, clock, monkeypatch):
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    made = Gateway()
+    with ApiInThread(database_url, made.wrap, clock=clock) as api:
+        made.url = api.url
+        yield made
+
+
+def test_each_process_keeps_one_connection_of_its_own(gateway):
+    subprocess.run([sys.executable, "-c", FORKS, gateway.url], cwd=ROOT, check=True, timeout=60)
+    assert len({request["client"] for request in gateway.requests}) == 2
+
+
+def test_a_token_for_this_computer_never_goes_to_a_proxy(api, gateway, monkeypatch):
+    monkeypatch.setenv("http_proxy", gateway.url)
+    for host in ("127.0.0.1", "LOCALHOST"):
+        with Queue.open(f"http://{host}:{api.port}\r") as remote:
+            assert remote.tasks() == []
+    assert gateway.requests == []
+
+
+def test_another_service_is_reached_through_the_proxy_and_errors_name_it(gateway, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def only_numbers(host, port, family=0, type=0):  # noqa: A002
+        return resolve(host, port, family, type, flags=socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", only_numbers)
+    monkeypatch.setenv("http_proxy", gateway.url.replace("//", "//me:s%40cret@"))
+    Queue.open("http://queue.invalid").close()
+    assert (b"proxy-authorization", b"Basic " + base64.b64encode(b"me:s@cret")) in gateway.requests[0]["headers"]
+    for status, kind in ((503, Unavailable), (407, Misconfigured)):
+        gateway.answer = lambda _, status=status: Response(status_code=status)
+        with pytest.raises(kind, match=r"through the proxy 127\.0\.0\.1"):
+            Queue.open("http://queue.invalid")
+    monkeypatch.setenv("no_proxy", ".invalid")
+    with pytest.raises(Unavailable, match=r"queue\.invalid does not answer"):
+        Queue.open("http://queue.invalid")
+
+
+def test_a_redirect_is_not_followed(gateway):
+    gateway.answer = lambda _: Response(status_code=307, headers={"Location": f"{gateway.url}/moved/v1/token"})
+    with pytest.raises(Misconfigured, match="/moved"):
+        Queue.open(gateway.url)
+    assert len(gateway.requests) == 1
+
+
+def test_wait_asks_again_when_a_proxy_ends_a_long_poll(gateway, queue):
+    """But an outage is reported, and a change whose answer a proxy gave up on is in doubt."""
+    ended = []
+
+    def end_long_polls(request):
+        if request["query_string"] == b"wait=0.000":
+            return None
+        ended.append(request)
+        if len(ended) == 2:
+            queue.finish(queue.claim("w"), 5)
+        return Response(status_code=504)
+
+    with Queue.open(gateway.url) as remote:
+        task_id = remote.send("default", {}).task_id
+        gateway.answer = end_long_polls
+        assert remote.wait(task_id, 60).result == 5
+        gateway.answer = lambda _: Response(status_code=524)
+        with pytest.raises(Unavailable):
+            remote.wait(task_id, 60)
+        with pytest.raises(CommitUnknown):
+            remote.claim("w")
+
+
+def test_healthz_answers_under_any_name_without_a_token(api, engine):
+    assert api.call("GET", "/healthz", Host="pod-7:8040") == (200, {"status": "ok"})
+    assert api.call("GET", "/openapi.json", Host="pod-7:8040")[0] == 400
+    with engine.begin() as connection:
+        connection.exec_driver_sql("ALTER TABLE tasks RENAME TO gone")
+    wait_for(lambda: api.call("GET", "/healthz")[0] == 503)
+
+
+def test_a_token_is_replaced_while_its_worker_works(api, queue, token, tmp_path, monkeypatch):
+    """The result is stored. So is what its agent sends, whose tools open the worker's URL."""
+    file = tmp_path / "token"
+    file.write_text(f"{token}\n")
+    monkeypatch.setenv("RECOVERY_TOKEN_FILE", str(file))
+
+    def replace_token(_):
+        file.write_text(queue.create_token("shop", sends_to=["code"], works_on=["default"]))
+        queue.revoke_tokens(queue.access(token).token_id)
+        wait_for(lambda: api.call("GET", "/v1/token", None, token)[0] == 401)
+        return tools.send("code", {}).duplicate
+
+    with Queue.open(api.url) as remote:
+        monkeypatch.delenv("RECOVERY_TOKEN_FILE")
+        task_id = remote.send("default", {}).task_id
+        with Queue.open(url_of(remote)) as tools:
+            Worker(remote, replace_token).run(once=True)
+    task = queue.task(task_id)
+    assert (task.state, task.attempts, task.result) == ("done", 1, False)
