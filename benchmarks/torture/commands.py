@@ -32,7 +32,7 @@ def live(plan: Plan, role: str, name: str) -> NoReturn:
     log = os.open(plan.folder / f"{name}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     for stream in (1, 2):
         os.dup2(log, stream)
-    options = [f"--handler={__name__}:{role}", f"--owner={name}"]
+    options = [f"--handler={__name__}:{role}", f"--slots={SLOTS[role]}", f"--owner={name}"]
     options += [f"--table-prefix={plan.prefix}", f"--lease-seconds={LEASE_SECONDS}", "--grace=0.5"]
     options += [f"--queue={queue}" for queue in COMMAND_QUEUES]
     environment = os.environ | {"RECOVERY_URL": plan.url, STEM_VARIABLE: str(plan.folder / name)}
