@@ -6,6 +6,7 @@ import getpass
 import json
 import socket
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated, Final
@@ -19,12 +20,13 @@ from recovery.cli.options import AsJson, DatabaseCommand, TablePrefix, Url, age,
 from recovery.cli.team import purge_job
 from recovery.cli.terminal import clock_time, table
 from recovery.cli.work import work
-from recovery.errors import Misconfigured
+from recovery.errors import Misconfigured, RecoveryError
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
 from recovery.worker.processes import Job, Note, Processes
 
 GRACE_SECONDS: Final = 10.0
 """How long the service and its workers may take to end."""
+REPAIR_SECONDS: Final = 3.0
 KEEP_ALIVE_SECONDS: Final = 620
 """Longer than load balancers keep an idle connection (1 to 10 minutes), or they answer 502 now and then."""
 
@@ -129,7 +131,13 @@ def up(
     service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, link_for=user_name())
 
     def workers(_: Note) -> int:
-        work_command.main(options, "recovery work", standalone_mode=False)
+        try:
+            work_command.main(options, "recovery work", standalone_mode=False)
+        except typer.BadParameter as error:
+            raise Misconfigured(error.format_message()) from error
+        except RecoveryError as error:  # Other machines rely on the service, and the handler may get repaired.
+            print(f"Error: {error} The service goes on, and the workers start again soon.", file=sys.stderr, flush=True)
+            time.sleep(REPAIR_SECONDS)
         return 0
 
     # `recovery work` purges, too.
