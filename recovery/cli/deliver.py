@@ -61,6 +61,8 @@ def deliver(
     A receiver stores each reply once, even if it is delivered again after a lost answer. Each receiver is served by a
     process of its own, so that a slow one holds up no other.
     """
+    if not all(target.strip() for target in to):  # It would open the queue's own database, and count as delivered.
+        raise typer.BadParameter("--to is empty. Give the URL of the receiver's database.")
     hide_urls(url)
 
     def job(target: str) -> Job:

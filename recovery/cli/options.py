@@ -91,6 +91,8 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
     except SchemaMismatch as error:
         command = suggested("migrate", **database_options(url, table_prefix))
         raise SchemaMismatch(str(error).replace("recovery migrate", command)) from error
+    except OSError as error:
+        raise Misconfigured(f"{shown(url)} cannot be opened: {error.strerror}.") from error
 
 
 def opened_when_there(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:

@@ -80,7 +80,7 @@ def service_job(
         # While the service restarts, new connections wait at this socket.
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Otherwise, an answer can take 40 ms more.
-    except OSError as error:
+    except (OSError, TypeError) as error:  # TypeError: the name cannot be encoded.
         raise Misconfigured(
             f"{host}:{port} is in use, or not on this machine. Choose another --port or --host."
         ) from error

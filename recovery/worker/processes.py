@@ -170,7 +170,7 @@ class Processes:
             threading.Thread(target=_die_with_parent, args=(read_end,), daemon=True).start()
             code = work()
         except RecoveryError as error:
-            note.write(str(error).encode()[:NOTE_BYTES])
+            note.write(str(error).encode(errors="backslashreplace")[:NOTE_BYTES])
             code = UNUSABLE
         except BaseException:  # noqa: BLE001 - the process ends here
             traceback.print_exc()

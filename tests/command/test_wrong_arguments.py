@@ -67,3 +67,20 @@ def test_a_wrong_argument_gets_a_sentence(command, share):
 def test_a_home_that_cannot_be_written(command):
     ran = command.run("migrate", RECOVERY_URL="", XDG_DATA_HOME="", HOME=str(command.folder / "work_of.py"))
     assert (ran.code, "XDG_DATA_HOME" in ran.err) == (2, True)
+
+
+@on_sqlite
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["deliver", "--once", "--to", ""],
+        ["deliver", "--once", "--to", "sqlite:///" + "x" * 300],
+        ["work", "--once", "--handler", "\udcff:\x1b"],
+        ["work", "--once", "--handler", "work_of:ok", "--instructions", "/dev/zero"],
+        ["watch", "--every", "inf"],
+    ],
+)
+def test_a_wrong_argument_of_a_long_running_command(command, arguments):
+    ran = command.run(*arguments)
+    assert (ran.code, "Error: " in ran.err, "Traceback" in ran.err, "\x1b" in ran.err) == (2, True, False, False)
