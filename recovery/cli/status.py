@@ -11,24 +11,32 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Queue, QueueStatus, Task, WorkerStatus
+from recovery import Queue, QueueStatus, WorkerStatus
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, message_name, opened, shown
-from recovery.cli.terminal import cut, one_line, table
+from recovery.cli.terminal import cut, one_line, table, wrapped
 from recovery.model.suggestions import suggested
-from recovery.operations.explain import LATELY_SECONDS, ago
-from recovery.operations.listing import unworked
+from recovery.operations.attention import LARGE_TASKS, pause_text
+from recovery.operations.explain import ago, printable
 
-DAY_SECONDS = 86_400.0
+NAMED_MAX = 5
+Totals = Annotated[
+    bool | None,
+    typer.Option(
+        "--totals/--no-totals",
+        show_default=False,
+        help=f"Count ended tasks and replies.  [default: with --json, or below {LARGE_TASKS:,} tasks]",
+    ),
+]
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
 
-def status(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
     """Show what waits, what runs, who works, and what needs attention."""
     with opened(Queue, url, table_prefix) as queue:
         if as_json:
-            print(json.dumps(facts(queue)))
+            print(json.dumps(facts(queue, totals=totals is not False)))
         else:
-            print("\n".join([cut(f"Database  {shown(url)}"), "", *overview(queue)]))
+            print("\n".join([cut(f"Database  {shown(url)}"), "", *overview(queue, totals=totals)]))
 
 
 def watch(
@@ -49,82 +57,63 @@ def watch(
             print()
 
 
-def facts(queue: Queue) -> dict[str, Any]:
+def facts(queue: Queue, *, totals: bool) -> dict[str, Any]:
     """Return everything as one object."""
-    queues, workers = queue.queues(), queue.workers()
-    listed = {"queues": [asdict(one) for one in queues], "workers": [asdict(worker) for worker in workers]}
-    return asdict(queue.counts()) | listed
+    current = queue.overview()
+    queues = (
+        [asdict(one) for one in queue.queues()] if totals else [asdict(one) | {"ended": None} for one in current.queues]
+    )
+    return (asdict(queue.counts()) if totals else {}) | {
+        "queues": queues,
+        "workers": [asdict(worker) for worker in queue.workers()],
+        "replies_to_deliver": current.replies_to_deliver,
+        "attention": [asdict(concern) for concern in current.attention],
+    }
 
 
-def overview(queue: Queue) -> list[str]:
-    """Return the lines of `status`."""
-    now = time.time()
-    queues, workers = queue.queues(), queue.workers()
-    delivery = queue.counts().delivery
-    failed = [task for task in queue.tasks(state="failed", since=now - DAY_SECONDS, limit=1_000) if not task.retried_as]
-    waiting = delivery["pending"] + delivery["sending"]
-    lines = queue_lines(queues, now) if queues else ["There are no tasks."]
-    lines += ["", *worker_lines(queue, workers, now)]
-    lines += ["", f"Replies  {waiting} to deliver, {delivery['sent']} delivered, {delivery['dead']} given up"]
-    problems = attention(queues, workers, failed, delivery["dead"], now) + failing(queue)
+def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
+    """Return the lines of `status`. By default, ended tasks are counted only while that is quick."""
+    current = queue.overview()
+    totals = not current.is_large if totals is None else totals
+    lines = queue_lines(queue.queues() if totals else current.queues, current.as_of, totals=totals)
+    if not totals:
+        lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
+    replies = f"Replies  {current.replies_to_deliver} to deliver"
+    if totals:
+        delivery = queue.counts().delivery
+        kept = delivery["pending"] + delivery["sending"] - current.replies_to_deliver
+        replies += f", {delivery['sent']} delivered, {delivery['dead']} given up"
+        replies += f", {kept} kept until collected" if kept > 0 else ""
+    lines += ["", *worker_lines(queue, current.workers, current.as_of), "", replies]
+    problems = [f"{wrapped(f'  {one_line(concern.sentence)}')}\n    {concern.command}" for concern in current.attention]
     return [*lines, "", "Needs attention", *problems] if problems else lines
 
 
-def queue_lines(queues: Sequence[QueueStatus], now: float) -> list[str]:
+def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:
     """Return the table of the queues."""
-    rows = [("QUEUE", "WAITING", "LATER", "RUNNING", "ENDED", "OLDEST", "")]
+    if not queues:
+        return ["There are no tasks." if totals else "There are no open tasks."]
+    counts = ["waiting", "later", "running", *(["ended"] if totals else [])]
+    rows = [("QUEUE", *map(str.upper, counts), "OLDEST", "")]
     for one in queues:
         oldest = "" if one.oldest_at is None else ago(now - one.oldest_at)
-        counts = (str(one.waiting), str(one.later), str(one.running), str(one.ended))
-        rows.append((one.queue, *counts, oldest, one.paused or ""))
-    return table(rows, numbers=(1, 2, 3, 4, 5))
+        rows.append((one.queue, *(str(getattr(one, name)) for name in counts), oldest, one.paused or ""))
+    return table(rows, numbers=range(1, len(counts) + 2))
 
 
 def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> list[str]:
-    """Return the table of the workers that were seen lately."""
-    workers = [worker for worker in workers if now - worker.seen_at < LATELY_SECONDS]
+    """Return the table of the workers, and their pauses."""
     if not workers:
         return ["No worker was seen lately."]
-    rows = [("WORKER", "QUEUES", "SEEN", "WORKS ON")]
+    rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
     for worker in workers:
-        names = ", ".join(message_name(queue, task_id) for task_id in worker.claims)
+        names = ", ".join(message_name(queue, task_id) for task_id in worker.claims[:NAMED_MAX])
+        names = names if len(worker.claims) <= NAMED_MAX else f"{len(worker.claims)} tasks: {names}, …"
         rows.append((worker.owner, ", ".join(worker.queues), f"{ago(now - worker.seen_at)} ago", names))
-    return table(rows)
-
-
-def attention(
-    queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], failed: Sequence[Task], dead: int, now: float
-) -> list[str]:
-    """Return what is stuck, each with the command that helps."""
-    lines = []
-    for one in unworked(queues, [worker for worker in workers if now - worker.seen_at < LATELY_SECONDS]):
-        if one.paused:
-            command = suggested("unpause", one.queue)
-            lines.append(f"  {one.waiting} waiting in {one.queue!r}, which is paused: {command}")
-        else:
-            lines.append(
-                f"  {one.waiting} waiting in {one.queue!r} without a worker: {suggested('work', queue=one.queue)} …"
-            )
-    if failed:
-        lines.append(f"  {len(failed)} failed in the last 24 hours: {suggested('list', state='failed')}")
-    if dead:
-        lines.append(f"  {dead} replies could not be delivered: {suggested('replay', all=True)}")
-    return lines
-
-
-def failing(queue: Queue) -> list[str]:
-    """Return what is tried again and again, each with its last error."""
-    tasks = [task for task in queue.tasks(state="pending", limit=1_000) if task.attempts and task.last_error]
-    lines = []
-    for name in sorted({task.queue for task in tasks}):
-        of_queue = [task for task in tasks if task.queue == name]
-        error = one_line(of_queue[0].last_error)
-        lines.append(f"  {len(of_queue)} of {name!r} will be tried again: {error}")
-    replies = [reply for reply in queue.replies(state="pending", limit=1_000) if reply.last_error]
-    if replies:
-        error = one_line(replies[-1].last_error)
-        lines.append(f"  {len(replies)} replies will be delivered again: {error}")
-    return lines
+        pauses += [
+            wrapped(printable(f"{worker.owner} has {pause.queue!r} {pause_text(pause)}")) for pause in worker.pauses
+        ]
+    return table(rows) + pauses
 
 
 def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 from rich.cells import cell_len
 
-from recovery import Queue, Task
+from recovery import Explanation, Queue, Task
 from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
@@ -25,7 +25,7 @@ from recovery.cli.options import (
 )
 from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
 from recovery.model.filters import TaskFilter
-from recovery.model.states import TASK_OPEN
+from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
 from recovery.model.suggestions import for_this_database
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent
@@ -60,9 +60,16 @@ def list_tasks(
     if not tasks:
         print("There are no such tasks.", file=sys.stderr)
         return
-    rows = [("TASK", "STATE", "RECEIVED", "QUEUE", "MESSAGE")]
+    heading, time_name = ("ENDED", "ended_at") if wanted.state in TASK_BAD_ENDS else ("RECEIVED", "received_at")
+    rows = [("TASK", "STATE", heading, "QUEUE", "MESSAGE")]
     rows += [
-        (task.task_id[:ID_CHARACTERS], task.state, clock_time(task.received_at), task.queue, repr(task.message_id))
+        (
+            task.task_id[:ID_CHARACTERS],
+            task.state,
+            clock_time(getattr(task, time_name)),
+            task.queue,
+            repr(task.message_id),
+        )
         for task in tasks
     ]
     header, *lines = table(rows)
@@ -102,9 +109,23 @@ def show(
             tasks = whole_chain(queue, explanation.task)
             print("\n".join([json.dumps(asdict(task)) for task in tasks] if as_json else tree(tasks)))
             return
+        retry = latest_retry(queue, explanation.task)
     # A service does not know by which URL it is called.
-    explanation = replace(explanation, next=for_this_database(explanation.next))
-    print(json.dumps(asdict(explanation)) if as_json else wrapped(str(explanation)))
+    stories = [replace(story, next=for_this_database(story.next)) for story in (explanation, retry) if story]
+    if as_json:
+        print(json.dumps(asdict(stories[0]) | ({"latest_retry": asdict(stories[1])} if retry else {})))
+        return
+    print("\n\n".join(wrapped(str(story)) for story in stories))
+    if retry:
+        print(f"\nNow: {retry.task.state}, as task {retry.task_id[:ID_CHARACTERS]}.")
+
+
+def latest_retry(queue: Queue, task: Task) -> Explanation | None:
+    """Return the story of the latest retry that the caller may see, if there is one."""
+    latest = task
+    while latest.retried_as is not None and (retry := queue.task(latest.retried_as)) is not None:
+        latest = retry
+    return None if latest is task else queue.explain(latest.task_id)
 
 
 def whole_chain(queue: Queue, task: Task) -> list[Task]:

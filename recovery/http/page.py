@@ -30,15 +30,16 @@ from recovery.model.fields import TIME
 from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.messages import Access, QueueStatus
 from recovery.model.options import describe_options
-from recovery.model.states import DEAD, FAILED, HOP_LIMIT, PENDING, TASK_ENDED, TASK_OPEN
-from recovery.operations.explain import LATELY_SECONDS, ago
-from recovery.operations.listing import children_by_parent, unworked
+from recovery.model.overview import Concern
+from recovery.model.states import DEAD, HOP_LIMIT, PENDING, RETRYING, TASK_BAD_ENDS, TASK_ENDED, TASK_OPEN
+from recovery.operations.attention import BAD_END_HOURS, pause_text
+from recovery.operations.explain import ago
+from recovery.operations.listing import children_by_parent
 
 Show: TypeAlias = Callable[[Request, Access], Awaitable[Response]]
 COOKIE: Final = "recovery"
 SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
-DAY_SECONDS: Final = 86_400.0
 LISTED_MAX: Final = 50
 CHAIN_MAX: Final = 1_000
 FORM_BYTES_MAX: Final = 10_000
@@ -65,7 +66,13 @@ class Page:
             trim_blocks=True,
             lstrip_blocks=True,
         )
-        self._templates.filters |= {"ago": ago, "at": at, "options": describe_options}
+        self._templates.filters |= {
+            "ago": ago,
+            "at": at,
+            "pause": pause_text,
+            "list_of": list_of,
+            "options": describe_options,
+        }
 
     def link(self, name: str) -> str:
         """Return a path that signs somebody in as an operator, once and within 10 minutes."""
@@ -115,25 +122,19 @@ class Page:
 
     async def overview(self, request: Request, access: Access) -> Response:
         """Show what needs a person first, then what waits and runs."""
-        call, queue, now = self._service.call, self._service.queue, time.time()
+        call, queue = self._service.call, self._service.queue
         sender = None if access.operates else access.name
-        latest = await call(queue.tasks, sender=sender, limit=LISTED_MAX)
-        failed = await call(queue.tasks, state=FAILED, sender=sender, since=now - DAY_SECONDS, limit=LISTED_MAX)
-        values: dict[str, Any] = {"queues": [], "workers": [], "unworked": [], "dead": [], "again": []}
-        if access.operates:
-            queues, workers = await call(queue.queues, with_ended=False), await call(queue.workers)
-            seen = [worker for worker in workers if now - worker.seen_at < LATELY_SECONDS]
-            idle = {name for worker in seen for name in worker.queues} - {one.queue for one in queues}
-            waiting = await call(queue.tasks, state=PENDING, limit=LISTED_MAX)
-            values = {
-                "queues": queues + [QueueStatus(name, 0, 0, 0, 0, None, None) for name in sorted(idle)],
-                "workers": seen,
-                "unworked": unworked(queues, seen),
-                "dead": await call(queue.replies, state=DEAD, limit=LISTED_MAX),
-                "again": [task for task in waiting if task.attempts and task.last_error],
-            }
-        failed = [task for task in failed if task.retried_as is None]
-        return self._render("overview", request, access=access, latest=latest, failed=failed, **values)
+        current = await call(queue.overview, sender=sender)
+        task_ids = [concern.task_ids for concern in current.attention]
+        idle = {name for worker in current.workers for name in worker.queues} - {one.queue for one in current.queues}
+        values: dict[str, Any] = {
+            "attention": current.attention,
+            "examples": await call(lambda: [list(filter(None, map(queue.task, ids))) for ids in task_ids]),
+            "queues": [*current.queues, *(QueueStatus(name, 0, 0, 0, 0, None, None) for name in sorted(idle))],
+            "workers": current.workers,
+            "latest": await call(queue.tasks, sender=sender, limit=LISTED_MAX),
+        }
+        return self._render("overview", request, access=access, **values)
 
     async def list_tasks(self, request: Request, access: Access) -> Response:
         """List the tasks that somebody looks for."""
@@ -219,6 +220,15 @@ class Page:
         response = RedirectResponse("/login", 303, HEADERS)
         response.delete_cookie(COOKIE)
         return response
+
+
+def list_of(concern: Concern) -> str | None:
+    """Return the address of the list with the tasks of a concern. Replies have none."""
+    if concern.kind in TASK_BAD_ENDS:
+        return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
+    if concern.queue is not None:
+        return f"/tasks?{urlencode({'queue': concern.queue, 'state': PENDING})}"
+    return f"/tasks?state={RETRYING}" if concern.kind == RETRYING else None
 
 
 def signed_in(request: Request, token: str) -> Response:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self
 
 from recovery.model.fields import TEXT_KEY, TIME, Rule, one_of, parse_time
-from recovery.model.states import TASK_STATES
+from recovery.model.states import RETRYING, TASK_STATES
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +37,19 @@ class TaskFilter:
         TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case matters."
     )
     queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks of this queue.")
-    state: str | None = criterion(one_of(TASK_STATES), "State", "--state STATE", "Only tasks in this state.")
+    state: str | None = criterion(
+        one_of((*TASK_STATES, RETRYING)), "State", "--state STATE", "Only tasks in this state."
+    )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks of this sender.")
     root: str | None = criterion(TEXT_KEY, "Chain", "--root ID", "Only the chain whose first task has this full id.")
     since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")
     until: float | None = criterion(TIME, "Until", "--until TIME", "Only tasks received before this time.")
+    ended_since: float | None = criterion(
+        TIME, "Ended since", "--ended-since TIME", "Only tasks that ended at this time or later."
+    )
+    ended_until: float | None = criterion(
+        TIME, "Ended until", "--ended-until TIME", "Only tasks that ended before this time."
+    )
 
     def __post_init__(self) -> None:
         for name, value in self.arguments().items():

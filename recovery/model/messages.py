@@ -298,6 +298,7 @@ class WorkerStatus:
     seen_at: float
     claims: tuple[str, ...]
     pauses: tuple[WorkerPause, ...] = ()
+    is_alive: bool = True
 
 
 @dataclass(frozen=True, slots=True)

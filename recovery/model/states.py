@@ -20,6 +20,10 @@ KEPT: Final = "kept"
 
 TASK_OPEN: Final = (PENDING, RUNNING)
 TASK_ENDED: Final = (DONE, FAILED, CANCELLED, EXPIRED, HOP_LIMIT)
+TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)
+"""The ends that nobody has asked for."""
+RETRYING: Final = "retrying"
+"""Not stored, but a state to list by: pending after an attempt that has failed."""
 TASK_STATES: Final = TASK_OPEN + TASK_ENDED
 REPLY_STATES: Final = (PENDING, SENDING, SENT, DEAD)
 

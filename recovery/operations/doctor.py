@@ -13,9 +13,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.suggestions import suggested
-from recovery.operations.listing import list_queues, unworked
-from recovery.repositories import WorkerRepository
-from recovery.repositories.base import Repository
+from recovery.operations.attention import overview
 from recovery.repositories.task_rows import UNREADABLE, decoded
 from recovery.storage.backends import sqlite_mounts
 from recovery.storage.clock import NOW
@@ -26,8 +24,6 @@ from recovery.storage.settings import Settings
 FREE_BYTES: Final = {"error": 50 * 1024**2, "warning": 1024**3}
 CLOCK_SECONDS: Final = 5.0
 TRANSACTION_SECONDS: Final = 600.0
-UNWORKED_SECONDS: Final = 300.0
-"""How long a task may wait in a queue for which no worker was seen."""
 ROWS_MAX: Final = 10_000
 
 
@@ -49,7 +45,8 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     yield from _schema(connection, settings)
     yield from (_sqlite if connection.dialect.name == "sqlite" else _postgresql)(connection, settings)
     yield from _data(connection, settings)
-    yield from _queues(connection, settings)
+    for concern in overview(connection, settings).attention:
+        yield Finding("warning", concern.sentence, concern.command)
 
 
 def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
@@ -133,24 +130,4 @@ def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
                 "error",
                 f"The payload of task {row.task_id[:12]} cannot be read.",
                 f"recovery cancel {row.task_id[:12]}, then send the message again",
-            )
-
-
-def _queues(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
-    now: float = Repository(connection, settings).execute(sa.select(NOW)).scalar_one()
-    workers = WorkerRepository(connection, settings).seen()
-    for status in unworked(list_queues(connection, settings, with_ended=False), workers):
-        if status.oldest_at is None or now - status.oldest_at < UNWORKED_SECONDS:
-            continue
-        if status.paused is not None:
-            yield Finding(
-                "warning",
-                f"{status.waiting} tasks wait in the queue {status.queue!r}, which is {status.paused}.",
-                suggested("unpause", status.queue),
-            )
-        else:
-            yield Finding(
-                "warning",
-                f"{status.waiting} tasks wait in the queue {status.queue!r}, and no worker was seen for it.",
-                suggested("work", queue=status.queue, handler="MODULE:FUNCTION"),
             )

@@ -14,8 +14,9 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import Reply, Task, Transition
 from recovery.model.options import describe_options
+from recovery.operations.attention import obstacle_in
 from recovery.operations.listing import find_task
-from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository, WorkerRepository
+from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK, Kind, kind_of
 from recovery.repositories.task_rows import as_task
@@ -25,8 +26,6 @@ from recovery.storage.settings import Settings
 
 NEW: Final = "new"
 """The state before a row exists."""
-LATELY_SECONDS: Final = 150.0
-"""A worker says that it is alive once a minute."""
 RETRIED: Final = "retried"
 """Not a state either: another task does the work again."""
 ENDS: Final = {
@@ -138,7 +137,9 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
         work=_work(task, row.now),
         ending=_ending(task),
         delivery=_delivery(task, reply, row.now),
-        next=_waits_for(connection, settings, task, row.now) or _next(task, reply, row.now, settings),
+        next=_latest_retry(repository, task)
+        or _waits_for(connection, settings, task, row.now)
+        or _next(task, reply, row.now, settings),
         task=task,
         reply=reply,
         timeline=tuple(sorted(_timeline(row, reply_row, task, attempts), key=lambda change: change.at)),
@@ -238,25 +239,29 @@ def _delivery(task: Task, reply: Reply | None, now: float) -> str:
 
 
 def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: float) -> str | None:
-    """Say why a claimable task still waits, if the reason is its queue."""
-    if task.state != states.PENDING or task.deadline <= now:
+    """Say why nobody will claim an open task, if the reason is its queue."""
+    if task.state not in states.TASK_OPEN or task.deadline <= now or (task.lease_until or 0) > now:
         return None
-    workers = WorkerRepository(connection, settings)
-    pause = workers.pauses().get(task.queue)
-    if pause is not None:
-        return f"nothing, because the queue {task.queue!r} is {pause}"
-    seen = [worker for worker in workers.seen() if now - worker.seen_at < LATELY_SECONDS]
-    if task.available_at <= now and not any(task.queue in worker.queues for worker in seen):
-        return f"a worker claims the task, but none was seen lately for the queue {task.queue!r}"
-    return None
+    why = obstacle_in(connection, settings, task.queue)
+    if why is None:
+        return None
+    return f"{_next_of_task(task, now)}; it waits in {task.queue!r}, but {why.reason}"
+
+
+def _latest_retry(repository: TaskRepository, task: Task) -> str | None:
+    """Say how the work of a task stands that was retried."""
+    latest = task
+    while latest.retried_as is not None and (retry := repository.task(latest.retried_as)) is not None:
+        latest = retry
+    return (
+        None if latest is task else f"the task was retried; the latest retry, {latest.task_id[:12]}, is {latest.state}"
+    )
 
 
 def _next(task: Task, reply: Reply | None, now: float, settings: Settings) -> str:
     if task.state in states.TASK_OPEN:
         return _next_of_task(task, now)
-    if task.retried_as is not None:
-        return f"the task was retried: see task {task.retried_as[:12]}"
-    if task.state in (states.FAILED, states.EXPIRED):
+    if task.state in states.TASK_BAD_ENDS:
         return f"nothing, unless you run it again: recovery retry {task.task_id[:12]}"
     if reply is None or reply.state == states.SENT:
         return "nothing"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from recovery.errors import NotFound
 from recovery.model import states
 from recovery.model.canonical import OWN_ID_AT, RETRY_PREFIX
 from recovery.model.filters import TaskFilter
-from recovery.model.messages import QueueStatus, Task, WorkerStatus
+from recovery.model.messages import QueueStatus, Task
 from recovery.model.validation import is_text_key
 from recovery.repositories import TaskRepository, WorkerRepository
 from recovery.repositories.task_rows import as_task, stored_tasks
@@ -49,12 +49,8 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
     tasks, inbox = tables.tasks, tables.inbox
     condition: sa.ColumnElement[bool]
     match name:
-        case "state" if value in states.TASK_OPEN:
-            is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
-            is_stored = in_state(tasks, value)
-            condition = is_stored | is_lost if value == states.PENDING else is_stored & sa.not_(is_lost)
         case "state":
-            condition = in_state(tasks, value)
+            condition = has_state(tasks, value)
         case "root":
             number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
             condition = (inbox.c.root == number) | (inbox.c.number == number)
@@ -66,9 +62,23 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition = tasks.c.received_at >= value
         case "until":
             condition = tasks.c.received_at < value
+        case "ended_since":
+            condition = tasks.c.ended_at >= value
+        case "ended_until":
+            condition = tasks.c.ended_at < value
         case _:
             condition = (tasks if name in tasks.c else inbox).c[name] == value
     return condition
+
+
+def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
+    """Whether a task is listed and counted under this state."""
+    is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
+    if state == states.RETRYING:
+        return in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
+    if state == states.PENDING:
+        return in_state(tasks, state) | is_lost
+    return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
 
 
 def _listed(row: Any) -> Task:
@@ -109,12 +119,6 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
         )
         for name, row in ((name, queues.get(name)) for name in sorted({*totals, *paused}))
     ]
-
-
-def unworked(queues: Iterable[QueueStatus], workers: Iterable[WorkerStatus]) -> list[QueueStatus]:
-    """Return the queues in which tasks wait, though they are paused or none of these workers claims them."""
-    worked = {name for worker in workers for name in worker.queues}
-    return [one for one in queues if one.waiting and (one.paused or (one.queue not in worked and not one.running))]
 
 
 def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:

@@ -74,6 +74,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
     access = awaited(Methods.access)
     tokens = awaited(Methods.tokens)
     revoke_tokens = awaited(Methods.revoke_tokens)
+    overview = awaited(Methods.overview)
     doctor = awaited(Methods.doctor)
     counts = awaited(Methods.counts)
     finish_and_claim = awaited(Methods.finish_and_claim)

@@ -19,6 +19,9 @@ from recovery.storage.schema import is_running
 
 SEEN_SECONDS: Final = 3_600.0
 """For how long a worker is remembered."""
+HEARTBEAT_SECONDS: Final = 10.0
+"""How often a worker that reports its pauses says that it is alive. Others do that once a minute."""
+SILENT_SECONDS_MAX: Final = 150.0
 
 
 class WorkerRepository(Repository):
@@ -50,7 +53,12 @@ class WorkerRepository(Repository):
         )
         return [
             WorkerStatus(
-                row.owner, tuple(json.loads(row.queues)), row.seen_at, tuple(claims[row.owner]), _current_pauses(row)
+                row.owner,
+                tuple(json.loads(row.queues)),
+                row.seen_at,
+                tuple(claims[row.owner]),
+                _current_pauses(row),
+                _is_alive(row),
             )
             for row in self.execute(lately)
         ]
@@ -86,6 +94,10 @@ class WorkerRepository(Repository):
 def _paused(row: Any) -> str:
     by = f"paused by {row.owner}" if row.owner else "paused"
     return f"{by}: {row.reason}" if row.reason else by
+
+
+def _is_alive(row: Any) -> bool:
+    return bool(row.now - row.seen_at < (SILENT_SECONDS_MAX if row.pauses is None else 3 * HEARTBEAT_SECONDS))
 
 
 def _encoded_pauses(pauses: Sequence[WorkerPause]) -> str:

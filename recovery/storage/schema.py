@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0005"
+VERSION: Final = "0006"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -132,6 +132,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     claimable = (table.c.queue, table.c.priority.desc(), table.c.available_at, table.c.number)
     _index(table, "claimable", claimable, states.PENDING)
     _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_OPEN)  # PostgreSQL wants the parentheses.
+    _index(table, "bad_ends", (table.c.state, table.c.ended_at), *states.TASK_BAD_ENDS)
     where = sa.text("state = 'pending' AND isolated_at IS NOT NULL")
     sa.Index(
         f"ix_{table.name}_isolated", table.c.isolated_at, table.c.number, postgresql_where=where, sqlite_where=where
@@ -157,6 +158,8 @@ def _outbox(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     _index(table, "claimable", (table.c.available_at, table.c.number), states.PENDING)
     _index(table, "recipient", (table.c.recipient, table.c.available_at, table.c.number), states.PENDING)
     _index(table, "lease", (table.c.lease_until,), states.SENDING)
+    _index(table, "settled", (table.c.state, table.c.recipient, table.c.ended_at), condition="ended_at IS NOT NULL")
+    _index(table, "failing", (table.c.attempts,), condition="state = 'pending' AND last_error IS NOT NULL")
     return table
 
 
@@ -269,8 +272,8 @@ def _lease_checks(known: tuple[str, ...], claimed: str, ended: tuple[str, ...]) 
     )
 
 
-def _index(table: sa.Table, name: str, columns: tuple[Any, ...], *of_states: str) -> None:
-    where = sa.text(_is_one_of(of_states))
+def _index(table: sa.Table, name: str, columns: tuple[Any, ...], *of_states: str, condition: str = "") -> None:
+    where = sa.text(condition or _is_one_of(of_states))
     sa.Index(f"ix_{table.name}_{name}", *columns, postgresql_where=where, sqlite_where=where)
 
 

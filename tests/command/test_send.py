@@ -74,4 +74,4 @@ def test_wait(command):
     assert (good.code, good.out, good.err) == (0, '{"n": 1}\n', "")
     assert (bad.code, bad.out, "The task is failed" in bad.err) == (1, "", True)
     assert (still_open.code, still_open.out, "has not ended yet" in still_open.err) == (1, "", True)
-    assert "none was seen lately for the queue 'code'" in still_open.err
+    assert "'code', but no worker serves the queue" in still_open.err

@@ -78,13 +78,11 @@ def test_doctor(command, backend):
         assert len(queue.doctor()) == 2
 
 
-def test_doctor_finds_a_queue_without_workers(queue, clock):
-    """Only after some minutes, because a worker may just be starting."""
+def test_doctor_finds_a_queue_without_workers(queue):
+    """It says what `status` says."""
     queue.pause("other")
     for name in ("default", "other"):
         queue.receive(envelope(name, queue=name), AUTH)
-    assert queue.doctor() == []
-    clock.advance(400)
     assert [(finding.severity, finding.command.split()[1]) for finding in queue.doctor()] == [
         ("warning", "work"),
         ("warning", "unpause"),

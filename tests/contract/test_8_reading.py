@@ -478,6 +478,6 @@ def test_8_3_why_a_task_waits(queue, clock):
     task_id = queue.receive(envelope(delay=60), AUTH).task_id
     assert "in 60.0 s" in queue.explain(task_id).next
     clock.advance(60)
-    assert "none was seen lately for the queue 'default'" in queue.explain(task_id).next
+    assert "'default', but no worker serves the queue" in queue.explain(task_id).next
     queue.note_worker("w")
     assert queue.explain(task_id).next == "a worker claims the task"

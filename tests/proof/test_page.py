@@ -58,7 +58,7 @@ def test_a_person_presses_every_button(command, page):
         printed = iter(api.process.stderr.readline, "")
         link = next(found[1] for text in printed if (found := re.search(r"Page: (\S+)", text)))
         page.goto(link)
-        expect(page.get_by_text("1 waiting, and no worker was seen lately")).to_be_visible()
+        expect(page.get_by_text("1 waiting in 'nobody/here', but no worker serves the queue")).to_be_visible()
         look(page)
         command.send(line("third"))
         expect(page.get_by_role("link", name="third")).to_be_visible()  # It keeps itself up to date.

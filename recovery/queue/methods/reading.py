@@ -8,7 +8,9 @@ from datetime import datetime
 from recovery.errors import InvalidEnvelope
 from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.messages import DEFAULT_QUEUES, QueueStatus, Task, WorkerStatus
+from recovery.model.overview import Overview
 from recovery.model.validation import checked_int
+from recovery.operations.attention import overview
 from recovery.operations.doctor import Finding, examine
 from recovery.operations.explain import Counts, Explanation, count, explain
 from recovery.operations.listing import PAGE_MAX, list_queues, list_tasks
@@ -32,6 +34,8 @@ class Reading(MethodsBase):
         message_id: str | None = None,
         since: float | datetime | None = None,
         until: float | datetime | None = None,
+        ended_since: float | datetime | None = None,
+        ended_until: float | datetime | None = None,
         newest: bool = True,
         limit: int = 100,
         after: Task | None = None,
@@ -40,6 +44,7 @@ class Reading(MethodsBase):
 
         `root` is the id of a task: then its whole chain is listed. `message_id` is a part of the sender's id. `since`
         and `until` are times of receipt. For the next page, set `after` to the last task of this one.
+        The state `retrying` lists the tasks that are pending after a failed attempt.
         """
         arguments = locals()
         wanted = TaskFilter(**{name: arguments[name] for name in CRITERIA})
@@ -74,6 +79,14 @@ class Reading(MethodsBase):
         one task matches.
         """
         return self._runner.read(lambda connection: explain(connection, self.settings, task_id))
+
+    def overview(self, *, sender: str | None = None) -> Overview:
+        """Return what needs attention, the open tasks of each queue, and the workers that are alive.
+
+        This does not get slower with the number of tasks that are done. With `sender`, it has only the failures among
+        that sender's tasks.
+        """
+        return self._runner.read(lambda connection: overview(connection, self.settings, sender))
 
     def doctor(self) -> list[Finding]:
         """Look for what is wrong with the database, and say how to repair it. Nothing is changed."""

@@ -1,0 +1,51 @@
+"""How a database stands, and what in it needs attention."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from recovery.model import states
+from recovery.model.messages import QueueStatus, WorkerStatus
+
+QUEUE_PAUSED: Final = "queue_paused"
+WORKERS_PAUSED: Final = "workers_paused"
+NO_WORKER: Final = "no_worker"
+REPLIES_DEAD: Final = "replies_dead"
+REPLIES_RETRYING: Final = "replies_retrying"
+REPLIES_STALLED: Final = "replies_stalled"
+KINDS: Final = (
+    QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER,
+    *states.TASK_BAD_ENDS, states.RETRYING,
+    REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Concern:
+    """`count` tasks or replies that need attention for the same reason, and the command that helps.
+
+    Clause 8.14 lists the kinds. `queue` is set if tasks wait in it. Otherwise `task_ids` has up to ten examples.
+    """
+
+    kind: str
+    count: int
+    sentence: str = field(repr=False)
+    command: str
+    queue: str | None = None
+    task_ids: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """What needs attention at the time `as_of`, the open tasks of each queue, and the workers that are alive.
+
+    `replies_to_deliver` leaves out replies that nobody collects. `is_large` says that `counts()` would be slow.
+    """
+
+    as_of: float
+    attention: tuple[Concern, ...]
+    queues: tuple[QueueStatus, ...] = ()
+    workers: tuple[WorkerStatus, ...] = ()
+    replies_to_deliver: int = 0
+    is_large: bool = False

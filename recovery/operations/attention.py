@@ -1,0 +1,203 @@
+"""What needs attention (clause 8.14): the one answer for `status`, `doctor`, `show`, the page and the metrics.
+
+The database counts, by partial indexes. No query here reads the tasks that are done or the replies that were delivered.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import sqlalchemy as sa
+
+from recovery.model import overview as kinds
+from recovery.model import states
+from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
+from recovery.model.overview import Concern, Overview
+from recovery.model.suggestions import suggested
+from recovery.model.validation import checked_text
+from recovery.operations.listing import has_state, list_queues
+from recovery.repositories import OutboxRepository, WorkerRepository
+from recovery.repositories.base import Repository
+from recovery.repositories.journal import RETRY
+from recovery.storage.clock import NOW
+from recovery.storage.schema import in_state, is_running
+from recovery.storage.settings import WEEK_SECONDS, Settings
+
+BAD_END_HOURS: Final = 24
+BAD_ENDS: Final = {
+    states.FAILED: "failed",
+    states.EXPIRED: "expired",
+    states.HOP_LIMIT: "reached the hop or chain limit",
+}
+COLLECTS_SECONDS: Final = WEEK_SECONDS
+"""For how long after its last delivery a recipient is expected to collect its replies."""
+STALLED_MINUTES: Final = 5
+EXAMPLES_MAX: Final = 10
+REASON_CHARACTERS: Final = 160
+LARGE_TASKS: Final = 50_000
+
+
+class Obstacle(NamedTuple):
+    """Why the tasks of a queue are not claimed. `reason` can follow the word "but"."""
+
+    kind: str
+    reason: str
+    command: str
+
+
+def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
+    """Return how the database stands or, for a sender, only which of its own tasks have failed."""
+    survey = _Survey(connection, settings)
+    if sender is not None:
+        return Overview(survey.now, tuple(survey.failures(checked_text(sender, "sender"))))
+    queues = list_queues(connection, settings, with_ended=False)
+    workers = [worker for worker in WorkerRepository(connection, settings).seen() if worker.is_alive]
+    to_deliver, of_replies = survey.replies()
+    concerns = (*_blocked(queues, workers), *survey.failures(None), *of_replies)
+    return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
+
+
+def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle | None:
+    """Say why nobody claims the tasks of a queue, or None if somebody does."""
+    if status.paused is not None:
+        return Obstacle(kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue))
+    serving = [worker for worker in workers if worker.is_alive and status.queue in worker.queues]
+    if not serving:
+        command = suggested("work", queue=status.queue, handler="MODULE:FUNCTION")
+        # A program that calls `claim` itself shows only by its running tasks.
+        return None if status.running else Obstacle(kinds.NO_WORKER, "no worker serves the queue", command)
+    pauses = {worker.owner: pause for worker in serving for pause in worker.pauses if pause.queue == status.queue}
+    if len(pauses) < len(serving):
+        return None
+    first = min(pauses.values(), key=lambda pause: pause.until or math.inf)
+    who = "its worker is" if len(serving) == 1 else f"its {len(serving)} workers are"
+    command = suggested("list", state=states.PENDING, queue=status.queue)
+    return Obstacle(kinds.WORKERS_PAUSED, f"{who} {pause_text(first)}", command)
+
+
+def obstacle_in(connection: sa.Connection, settings: Settings, queue: str) -> Obstacle | None:
+    """The same for a queue whose tasks were not counted."""
+    repository, tasks = WorkerRepository(connection, settings), settings.tables.tasks
+    any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
+    running = int(repository.execute(sa.select(any_running)).scalar_one())
+    return obstacle(QueueStatus(queue, 0, 0, running, 0, None, repository.pauses().get(queue)), repository.seen())
+
+
+def pause_text(pause: WorkerPause) -> str:
+    """Say until when a worker pauses, and why."""
+    until = (
+        " until it restarts"
+        if pause.until is None
+        else time.strftime(" until %Y-%m-%d %H:%M:%S", time.localtime(pause.until))
+    )
+    return f"paused{until}: {_short(pause.reason)}"
+
+
+def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+    for status in queues:
+        if status.waiting and (why := obstacle(status, workers)):
+            sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
+            yield Concern(why.kind, status.waiting, sentence, why.command, status.queue)
+
+
+class _Rows(NamedTuple):
+    """How many rows meet a condition, the tasks of the first ones, and the error of the very first."""
+
+    total: int
+    task_ids: tuple[str, ...]
+    error: str
+
+    def concern(self, kind: str, sentence: str, command: str) -> Concern:
+        example = "" if self.total == 1 else ", for example"
+        ending = f"{example}: {_short(self.error)}" if self.error else ""
+        return Concern(kind, self.total, sentence + ending, command, task_ids=self.task_ids)
+
+
+class _Survey(Repository):
+    """Counts tasks and replies as of one moment."""
+
+    def __init__(self, connection: sa.Connection, settings: Settings) -> None:
+        super().__init__(connection, settings)
+        self.now = float(self.execute(sa.select(NOW)).scalar_one())
+
+    def failures(self, sender: str | None) -> Iterator[Concern]:
+        """Yield the tasks that ended badly and were not retried, and those that wait for another attempt."""
+        tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
+        sent_by = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery()
+        is_wanted = sa.true() if sender is None else sent_by == sender
+        was_retried = sa.exists().where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
+        is_indexed = in_state(tasks, *states.TASK_BAD_ENDS)  # SQLite needs the whole condition of the index.
+        is_news = is_indexed & is_wanted & (tasks.c.ended_at >= self.now - 3_600 * BAD_END_HOURS) & ~was_retried
+        for state, verb in BAD_ENDS.items():
+            if rows := self._rows(tasks, has_state(tasks, state) & is_news, tasks.c.ended_at.desc()):
+                command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
+                yield rows.concern(state, f"{rows.total} {verb} in the last {BAD_END_HOURS} hours", command)
+        if rows := self._rows(tasks, has_state(tasks, states.RETRYING) & is_wanted, tasks.c.claimed_at.desc()):
+            command = suggested("list", state=states.RETRYING)
+            yield rows.concern(states.RETRYING, f"{rows.total} will be tried again after an error", command)
+
+    def replies(self) -> tuple[int, list[Concern]]:
+        """Return how many replies are to be delivered, and those that do not arrive."""
+        outbox, concerns = self.tables.outbox, []
+        is_dead = in_state(outbox, states.DEAD) & outbox.c.ended_at.is_not(None)
+        if rows := self._rows(outbox, is_dead, outbox.c.ended_at.desc()):
+            sentence = f"{_replies(rows.total)} could not be delivered"
+            concerns.append(rows.concern(kinds.REPLIES_DEAD, sentence, suggested("replay", all=True)))
+        to_deliver = self._count(in_state(outbox, states.SENDING))
+        is_pending, has_failed = in_state(outbox, states.PENDING), outbox.c.last_error.is_not(None)
+        # The last condition always holds. It makes SQLite choose the index of failing replies.
+        if rows := self._rows(outbox, is_pending & has_failed & (outbox.c.attempts >= 0), outbox.c.attempts.desc()):
+            to_deliver += rows.total
+            sentence = f"{_replies(rows.total)} will be delivered again after an error"
+            concerns.append(rows.concern(kinds.REPLIES_RETRYING, sentence, suggested("show", rows.task_ids[0][:12])))
+        for name in filter(self._collects, OutboxRepository(self.connection, self.settings).recipients()):
+            is_untried = is_pending & ~has_failed & (outbox.c.recipient == name)
+            to_deliver += self._count(is_untried)
+            is_old = outbox.c.available_at <= self.now - 60 * STALLED_MINUTES
+            if rows := self._rows(outbox, is_untried & is_old, outbox.c.available_at):
+                sentence = f"{_replies(rows.total)} to {name!r} waiting for more than {STALLED_MINUTES} minutes"
+                concerns.append(
+                    rows.concern(kinds.REPLIES_STALLED, sentence, suggested("deliver", **{"as": name, "to": "URL"}))
+                )
+        return to_deliver, concerns
+
+    def is_large(self) -> bool:
+        number = self.tables.tasks.c.number
+        first, last = (sa.select(end(number)).scalar_subquery() for end in (sa.func.min, sa.func.max))
+        return bool(self.execute(sa.select(last - first >= LARGE_TASKS)).scalar())
+
+    def _collects(self, recipient: str) -> bool:
+        """Whether replies were delivered to this name lately. Those who only `wait` for results never collect any."""
+        outbox = self.tables.outbox
+        lately = (outbox.c.recipient == recipient, outbox.c.ended_at > self.now - COLLECTS_SECONDS)
+        last = sa.select(outbox.c.ended_at).where(in_state(outbox, states.SENT), *lately)
+        return self.execute(last.order_by(outbox.c.ended_at.desc()).limit(1)).first() is not None
+
+    def _count(self, condition: sa.ColumnElement[bool]) -> int:
+        return int(self.execute(sa.select(sa.func.count()).where(condition)).scalar_one())
+
+    def _rows(self, table: sa.Table, condition: sa.ColumnElement[bool], order: sa.ColumnElement[Any]) -> _Rows | None:
+        inbox, outbox = self.tables.inbox, self.tables.outbox
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == table.c.number).label("task_id")
+        examples = sa.select(task_id, table.c.number, table.c.state, table.c.last_error).where(condition)
+        rows = self.execute(examples.order_by(order).limit(EXAMPLES_MAX)).all()
+        if not rows:
+            return None
+        error = rows[0].last_error
+        if rows[0].state in BAD_ENDS:
+            reason = sa.select(outbox.c.result).where(outbox.c.number == rows[0].number)
+            error = json.loads(self.execute(reason).scalar() or "null")
+        return _Rows(self._count(condition), tuple(row.task_id or "" for row in rows), error or "")
+
+
+def _replies(count: int) -> str:
+    return "1 reply" if count == 1 else f"{count} replies"
+
+
+def _short(reason: str) -> str:
+    line = " ".join(reason.split())
+    return line if len(line) <= REASON_CHARACTERS else f"{line[: REASON_CHARACTERS - 1]}…"
