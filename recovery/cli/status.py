@@ -41,7 +41,9 @@ def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", a
 
 def watch(
     *,
-    every: Annotated[float, typer.Option("--every", min=0.1, metavar="SECONDS", help="How often to look.")] = 2.0,
+    every: Annotated[
+        float, typer.Option("--every", min=0.1, max=86_400, metavar="SECONDS", help="How often to look.")
+    ] = 2.0,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
