@@ -13,6 +13,7 @@ from errno import EADDRINUSE
 from typing import Any, Final
 
 from recovery.errors import Misconfigured
+from recovery.model.overview import KINDS
 from recovery.queue import Queue
 from recovery.remote import RemoteQueue
 from recovery.worker.attempt import Kind, Outcome
@@ -116,6 +117,12 @@ class _Collector:
         replies = GaugeMetricFamily("recovery_replies", "Replies by state.", labels=["state"])
         for state, count in self._queue.counts().delivery.items():
             replies.add_metric([state], count)
-        workers = GaugeMetricFamily("recovery_workers", "Workers that were seen in the last hour.")
-        workers.add_metric([], len(self._queue.workers()))
-        yield from (tasks, ages, replies, workers)
+        workers = GaugeMetricFamily("recovery_workers", "Workers that are alive.")
+        overview = self._queue.overview()
+        workers.add_metric([], len(overview.workers))
+        attention = GaugeMetricFamily("recovery_attention", "Tasks and replies that need attention.", labels=["kind"])
+        for kind in KINDS:
+            attention.add_metric([kind], sum(concern.count for concern in overview.attention if concern.kind == kind))
+        backlog = GaugeMetricFamily("recovery_replies_to_deliver", "Replies for those who collect them.")
+        backlog.add_metric([], overview.replies_to_deliver)
+        yield from (tasks, ages, replies, workers, attention, backlog)

@@ -23,6 +23,7 @@ from recovery.model.messages import DEFAULT_QUEUES, Claim, WorkerPause
 from recovery.model.validation import checked_int, checked_names
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue
+from recovery.repositories.workers import HEARTBEAT_SECONDS
 from recovery.worker import endings
 from recovery.worker.attempt import INTERRUPT, LOOK_SECONDS, Ending, Interruption, Outcome, Stuck
 from recovery.worker.ledger import Ledger
@@ -32,6 +33,7 @@ from recovery.worker.scheduler import LOCKED_SECONDS, Scheduler, outcome_of
 from recovery.worker.slots import FAILURES_MAX, Slots
 
 NOTE_SECONDS: Final = 60.0
+"""How often the service notes a client that only claims."""
 """How often a worker says that it is alive."""
 
 
@@ -215,7 +217,7 @@ class Worker(Loop):
 
     def note(self) -> None:
         now = self.now()
-        if self._silent_since is None and now < self._noted_at + NOTE_SECONDS:
+        if self._silent_since is None and now < self._noted_at + HEARTBEAT_SECONDS:
             return
         self._noted_at, epoch = now, super().now() - now
         pauses = [

@@ -88,7 +88,10 @@ class Working(MethodsBase):
     def note_worker(
         self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, pauses: Sequence[WorkerPause] | None = None
     ) -> None:
-        """Say that a worker is alive, and which queues it works on. `recovery work` does this once a minute."""
+        """Say that a worker is alive, and which queues it works on.
+
+        Call this once a minute or, with `pauses`, every 10 seconds, as `recovery work` does.
+        """
         self._runner.write(lambda connection: self._workers(connection).note(owner, queues, pauses))
 
     def forget_worker(self, owner: str) -> None:
