@@ -10,6 +10,8 @@ import pytest
 from recovery.transactions import READ, WRITE
 
 from recovery import AsyncQueue, Backoff, Fenced, InvalidEnvelope, Misconfigured, Queue, Settings, Settlement
+from recovery.compat.handlers import current_handler
+from recovery.worker import Worker
 from tests.plugins.commands import ROOT, line, on_sqlite
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.plugins.service import ApiInThread
@@ -109,6 +111,24 @@ def test_former_fields_are_in_records_but_not_in_the_service(command, queue):
     with ApiInThread(command.url) as api:
         _, story = api.call("GET", f"/v1/explanations/{task_id}", None, token, **{"Recovery-Protocol": "2"})
     assert not {"principal", "last_owner", "seq", "why"} & {*story["task"], *story["reply"], *story["timeline"][0]}
+
+
+class Counter:
+    calls = 0
+
+    async def __call__(self, claim):
+        self.calls += 1
+        return [claim.message_id, self.calls]
+
+
+@on_sqlite
+def test_a_handler_that_is_a_class_and_takes_only_the_claim(queue):
+    queue.receive_all([envelope("a"), envelope("b")], AUTH)
+    with deprecated("instance"):
+        handler = current_handler(Counter)
+    Worker(queue, handler).run(drain=True)
+    assert [task.result for task in queue.tasks()] == [["b", 2], ["a", 1]]
+    assert current_handler(handler) is handler
 
 
 @pytest.mark.proof

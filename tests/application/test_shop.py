@@ -1,0 +1,49 @@
+"""The shop of docs/sqlalchemy.md, as the page has it."""
+
+import asyncio
+import re
+import runpy
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import Fenced, Queue
+from tests.plugins.commands import ROOT
+from tests.plugins.ports import free_port
+from tests.proof.test_docs import run
+
+PROGRAM, COMMANDS = re.findall(r"```(?:python|sh)\n(.*?)```", (ROOT / "docs/sqlalchemy.md").read_text(), re.DOTALL)[:2]
+
+
+def stock_changes(engine):
+    with engine.connect() as connection:
+        return connection.scalars(sa.text("SELECT quantity FROM stock_changes")).all()
+
+
+def test_a_handler_that_runs_twice_changes_the_stock_once(database_url, engine, tmp_path, monkeypatch):
+    (tmp_path / "shop.py").write_text(PROGRAM)
+    monkeypatch.setenv("SHOP_DATABASE", database_url)
+    shop = runpy.run_path(str(tmp_path / "shop.py"))
+    queue, purchase = shop["queue"], shop["Purchase"](email="ann@example.com", quantity=2)
+
+    async def scenario():
+        async with shop["lifespan"](shop["api"]):
+            await shop["place_order"](purchase)
+            await queue.release(lost := await queue.claim("slow", ["stock"]))
+            await shop["take_from_stock"](purchase, await queue.claim("fast", ["stock"]))
+            with pytest.raises(Fenced):
+                await shop["take_from_stock"](purchase, lost)
+            return [task.payload["to"] for task in await queue.tasks(queue="mail")]
+
+    assert (asyncio.run(scenario()), stock_changes(engine)) == (["ann@example.com"], [-2])
+
+
+@pytest.mark.proof
+def test_the_commands(database_url, engine, tmp_path):
+    (tmp_path / "shop.py").write_text(PROGRAM)
+    commands = COMMANDS.replace("8000", str(free_port())).replace("sqlite:///shop.db", f"'{database_url}'")
+    printed = run("console", commands, tmp_path)
+    assert "To ann@example.com: Your 2 items are on their way." in printed
+    assert (len(re.findall(r"\bdone\b", printed)), stock_changes(engine)) == (2, [-2]), printed
+    with Queue.open(database_url) as queue:
+        assert ([task.state for task in queue.tasks()], queue.replies()) == (["done", "done"], [])
