@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import namedtuple
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any
@@ -30,6 +31,11 @@ class Repository:
         now = clock.host_time(self.connection, self.settings.clock)
         return self.connection.execute(statement, {"now": now, **parameters})
 
+    def fetch(self, statement: sa.Executable, **parameters: Any) -> list[Any]:
+        """Return the rows of a statement as named tuples, whose fields are several times as fast as a Row's."""
+        result = self.execute(statement, **parameters)
+        return list(map(_row_type(tuple(result.keys()))._make, result.all()))
+
     def announce(self, topic: str) -> None:
         """Wake those who watch a topic, when this transaction has committed."""
         if self.settings.clock is None:
@@ -52,6 +58,11 @@ class Repository:
             update = _update(table, tuple(increment), is_one=len(rows) == 1)
             numbers = among_parameter("numbers", [row.number for row in rows])
             _check_count(self.connection.execute(update, values | numbers), rows)
+
+
+@cache
+def _row_type(names: tuple[str, ...]) -> Any:
+    return namedtuple("Row", map(str.__str__, names))
 
 
 # Statements are built once, because that takes longer than to run them.

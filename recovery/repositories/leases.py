@@ -58,7 +58,7 @@ class LeaseRepository(Repository):
         known = [task_id for task_id in task_ids if is_text_key(task_id)]
         if not known:
             return {}
-        rows = self.execute(
+        rows = self.fetch(
             _lock_rows(self.tables, self.table, is_one=len(known) == 1, skip_locked=skip_locked),
             **among_parameter("task_ids", known),
         )
@@ -97,7 +97,7 @@ class LeaseRepository(Repository):
         self, limit: int, parameter_sets: Sequence[Mapping[str, Any]], *, even_if_overdue: bool
     ) -> list[Any]:
         common = {"limit": limit, "even_if_overdue": even_if_overdue}
-        return [row for parameters in parameter_sets for row in self.execute(self.claimable, **common, **parameters)]
+        return [row for parameters in parameter_sets for row in self.fetch(self.claimable, **common, **parameters)]
 
     def _try_to_update_overdue(self) -> None:
         """Update up to 100 overdue rows. If the database refuses that, the claim goes on without."""

@@ -9,7 +9,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from recovery import handlers
-from recovery.model.exchange import Action, Update
+from recovery.model import states
+from recovery.model.exchange import LOST, Action, Update, Updated
 from recovery.model.messages import Claim
 from recovery.model.states import RELEASED
 from recovery.model.validation import safe_text
@@ -17,7 +18,7 @@ from recovery.repositories.inbox import following_messages
 from recovery.repositories.tasks import checked_finish
 from recovery.storage.settings import Backoff, Settings
 from recovery.worker import reloading
-from recovery.worker.attempt import Ending, Interruption, Kind
+from recovery.worker.attempt import Ending, Interruption, Kind, Outcome
 from recovery.worker.loop import SIGNALS
 
 NO_SENDER: Final = "The handler sends tasks, but nobody is named as their sender. Start the worker with --as NAME."
@@ -85,3 +86,16 @@ def print_trace(error: BaseException) -> None:
     with suppress(OSError, ValueError):  # The terminal is gone.
         sys.stderr.write(f"{handlers.trace(error)}\n")
         sys.stderr.flush()
+
+
+def outcome_of(
+    claim: Claim, ending: Ending, answer: Updated, waited_seconds: float | None = None, ran_seconds: float | None = None
+) -> Outcome:
+    """Return how an attempt ended, given what the database has made of its ending."""
+    kind, error = ending.kind, ending.error
+    if answer.state == states.DONE:  # Perhaps by the handler's own transaction, whatever it did afterwards.
+        kind, error = Kind.DONE, None
+    elif answer.state == LOST:
+        kind, error = Kind.LOST, answer.reason
+    about = (claim.queue, claim.message_id, waited_seconds, ran_seconds)
+    return Outcome(claim.task_id, answer.state, answer.fence, claim.attempt, error, kind, *about)

@@ -80,8 +80,10 @@ class Keeper:
                         self._interrupt(attempt, Interruption("lost", str(error)))
 
     def _renew_together(self, attempts: Sequence[Attempt], now: float) -> None:
-        # This worker may have claimed a task again that it had lost. The older claim finds that out next time.
         newest = {attempt.claim.task_id: attempt for attempt in sorted(attempts, key=lambda each: each.claim.fence)}
+        for older in set(attempts) - set(newest.values()):
+            older.needs_renewal = False
+            self._interrupt(older, Interruption("lost", "this worker has since claimed the task again"))
         attempts = list(newest.values())
         updates = [Update(attempt.claim, Action.RENEW) for attempt in attempts]
         answers = self._worker.queue._exchange(Exchange(self._worker.owner, updates)).updated

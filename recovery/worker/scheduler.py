@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 import time
 from collections import Counter, deque
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from recovery import handlers
 from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed, Unauthorized
-from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Updated
 from recovery.model.messages import Claim
 from recovery.worker import endings
-from recovery.worker.attempt import Attempt, Ending, Kind, Outcome
+from recovery.worker.attempt import Attempt, Ending, Kind
+from recovery.worker.endings import outcome_of
 from recovery.worker.keeper import Keeper
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
 from recovery.worker.runner import Runner
@@ -32,11 +33,16 @@ LOCKED_SECONDS: Final = 0.05
 """How long to wait before a locked row is tried again."""
 EXCHANGE_CHARACTERS_MAX: Final = 4_000_000
 """When the results of an exchange reach this size, the others wait for the next one."""
+OVERLAP_SLOTS_MIN: Final = 100
+"""From so many slots on, two exchanges overlap: a server works on one while Python prepares the other."""
 REFUSALS: Final = (InvalidEnvelope, PayloadCollision, StatementFailed, Unauthorized)
 
 
 class Scheduler:
-    """One run of a worker. Other threads call only `wake`, `announce_work` and `_on_end`."""
+    """One run of a worker. Its one or two threads hold `_lock`, except while they wait or make an exchange.
+
+    Other threads call only `wake`, `announce_work` and `_on_end`.
+    """
 
     def __init__(
         self, worker: Worker, loop: asyncio.AbstractEventLoop, *, is_inline: bool, drain: bool, once: bool
@@ -44,13 +50,21 @@ class Scheduler:
         self._worker, self._queue, self._drain, self._once = worker, worker.queue, drain, once
         self._slots_of = {queue: slots for slots in worker.slots for queue in slots.queues}
         self._slot_count = sum(slots.count for slots in worker.slots)
+        self._never_waits = once or self._queue.settings.clock is not None
+        may_overlap = self._slot_count >= OVERLAP_SLOTS_MIN and not self._never_waits
+        self._thread_count = 2 if may_overlap and self._queue._url().get_backend_name() != "sqlite" else 1
+        self._batch_max = math.ceil(self._slot_count / 2) if self._thread_count == 2 else 3 * self._slot_count
+        self._lock = threading.Lock()
+        self._in_flight: list[Exchange] = []
+        self._being_stored: set[Attempt] = set()
+        self._announcements = 0
         self._attempts: set[Attempt] = set()
         self._running = 0
         self._ended: deque[Attempt] = deque()
         self._unstored: dict[Attempt, Ending] = {}
         self._wakes: SimpleQueue[None] = SimpleQueue()  # Unlike an Event, it is safe in a signal handler.
         self._is_work_announced = self._looks_for_isolated = True
-        self._must_drain = self._has_asked = self._is_gathering = False
+        self._must_drain = self._has_asked = self._is_gathering = self._is_over = False
         self._poll_at = -math.inf
         self.has_claimed = False
         hooks = worker.app.failure_hooks
@@ -77,66 +91,112 @@ class Scheduler:
     def _on_end(self, attempt: Attempt) -> None:
         attempt.ended_at = self._worker.now()
         self._ended.append(attempt)
-        if not self._is_gathering or len(self._ended) >= self._running:
+        if not self._is_gathering or len(self._ended) >= min(self._running, self._batch_max):
             self.wake()
 
     def run(self) -> None:
         """Work until the worker stops and all endings are stored."""
         worker = self._worker
-        never_waits = self._once or self._queue.settings.clock is not None
-        watch = nullcontext() if never_waits else self._queue._watch_tasks(worker.queues, self.announce_work)
+        watch = nullcontext() if self._never_waits else self._queue._watch_tasks(worker.queues, self.announce_work)
+        others = [threading.Thread(target=self._loop, name="recovery-scheduler") for _ in range(1, self._thread_count)]
         try:
             with self._keeper.running(), watch:
-                while self._attempts or not (worker.stopping or (self._once and self._has_asked)):
-                    try:
-                        if not self._turn():
-                            return
-                    except Exception as error:  # noqa: BLE001 - the worker raises it, once its handlers have ended
-                        self._recover_from(error)
+                for thread in others:
+                    thread.start()
+                self._loop()
+                for thread in others:
+                    thread.join()
         finally:
             self._runner.close()
             handlers.only_attempt = None
 
+    def _loop(self) -> None:
+        with self._lock:
+            while self._attempts or self._in_flight or not self._has_finished():
+                try:
+                    self._turn()
+                except Exception as error:  # noqa: BLE001 - the worker raises it, once its handlers have ended
+                    self._recover_from(error)
+        self.wake()
+
+    def _has_finished(self) -> bool:
+        """Whether nothing more is to be claimed."""
+        return self._worker.stopping or self._is_over or (self._once and self._has_asked)
+
+    @contextmanager
+    def _unlocked(self) -> Iterator[None]:
+        self._lock.release()
+        try:
+            yield
+        finally:
+            self._lock.acquire()
+
     def _recover_from(self, error: Exception) -> None:
         worker = self._worker
         if isinstance(error, NO_ANSWER) and not worker.is_past_grace():
-            worker.pause_after(error)
+            with self._unlocked():
+                worker.pause_after(error)
         else:
             worker.abort(error)
-            for attempt in list(self._unstored):  # Their leases will expire.
+            for attempt in self._unstored.keys() - self._being_stored:  # Their leases will expire.
                 self._forget(attempt)
         if worker.stopping:
-            time.sleep(LOCKED_SECONDS)
+            self._sleep(LOCKED_SECONDS)
 
-    def _turn(self) -> bool:
-        """Make an exchange if there is anything to ask, and wait for the next. Return False when drained."""
+    def _turn(self) -> None:
+        """Make an exchange if there is anything to ask. Otherwise, wait until there may be."""
         worker = self._worker
         self._collect()
         if not worker.stopping:
             worker.note()
         batch = self._next_batch()
         exchange = self._plan(batch)
-        if exchange.updates or exchange.demands or exchange.isolated_from:
-            try:
-                answer = self._queue._exchange(exchange)
-            except REFUSALS:
-                if not batch:
-                    raise
-                self._store_separately(batch)
-                return True
-            worker.heard()
-            try:
-                self._conclude(batch, answer.updated)
-            finally:
-                self._start(exchange, answer)
+        if (exchange.updates or exchange.demands or exchange.isolated_from) and self._make(exchange, batch):
+            self._gather()
+            return
         self._has_asked = True
-        if not self._attempts:
-            if self._once or worker.stopping:
-                return not self._once
-            if self._drain and not self._is_work_announced and not worker.has_open():
-                return False
+        if not (self._attempts or self._in_flight):
+            self._is_over |= self._drain and not self._is_work_announced and not worker.has_open()
+            if self._has_finished():
+                return
         self._wait()
-        return True
+
+    def _make(self, exchange: Exchange, batch: Sequence[Attempt]) -> bool:
+        """Make an exchange, and act on its answer. Return whether it has changed anything."""
+        announcements = self._announcements
+        try:
+            with self._reserved(exchange, batch), self._unlocked():
+                answer = self._queue._exchange(exchange)
+        except REFUSALS:
+            if not batch:
+                raise
+            self._store_separately(batch)
+            return True
+        self._worker.heard()
+        self._has_asked = True
+        self._learn_from(exchange, answer, is_outdated=announcements != self._announcements)
+        try:
+            self._conclude(batch, answer.updated)
+        finally:
+            self._start(answer.claims)
+        return bool(answer.claims) or any(updated.state != LOCKED for updated in answer.updated)
+
+    @contextmanager
+    def _reserved(self, exchange: Exchange, batch: Sequence[Attempt]) -> Iterator[None]:
+        """Keep the other thread from the endings and slots of an exchange, and let it take the rest."""
+        self._in_flight.append(exchange)
+        self._being_stored.update(batch)
+        for demand in exchange.demands:
+            self._slots_of[demand.queues[0]].free -= demand.limit
+        if self._thread_count > 1 and len(batch) > self._batch_max / 4:
+            self.wake()
+        try:
+            yield
+        finally:
+            for demand in exchange.demands:
+                self._slots_of[demand.queues[0]].free += demand.limit
+            self._being_stored.difference_update(batch)
+            self._in_flight.remove(exchange)
 
     def _collect(self) -> None:
         """Free the slots of handlers that have ended."""
@@ -158,13 +218,14 @@ class Scheduler:
                 self._is_work_announced = True
 
     def _next_batch(self) -> list[Attempt]:
-        batch, task_ids, characters = [], set(), 0
+        batch: list[Attempt] = []
+        task_ids, characters = set(), 0
         for attempt, ending in self._unstored.items():
             assert ending.update is not None
-            if characters > EXCHANGE_CHARACTERS_MAX:
-                self.wake()
+            if characters > EXCHANGE_CHARACTERS_MAX or len(batch) == self._batch_max:
                 break
-            if attempt.claim.task_id not in task_ids:  # A lost claim can stand beside a new one on the same task.
+            # A lost claim can stand beside a new one on the same task.
+            if attempt not in self._being_stored and attempt.claim.task_id not in task_ids:
                 ending.update.claim = attempt.claim
                 characters += len(ending.update.result)
                 task_ids.add(attempt.claim.task_id)
@@ -184,18 +245,20 @@ class Scheduler:
             self._is_work_announced = self._looks_for_isolated = True
         if self._is_work_announced:
             self._is_work_announced = False
+            self._announcements += 1
             for slots in worker.slots:
                 slots.may_have_work = True
-        is_held_up = self._keeper.may_be_replaced or (self._must_drain and self._running)
-        has_backlog = len(self._unstored) > 2 * self._slot_count or len(batch) < len(self._unstored)
-        if not worker.may_claim() or is_held_up or has_backlog or (self._once and self._has_asked):
+        is_held_up = self._keeper.may_be_replaced or (self._must_drain and (self._running or self._in_flight))
+        has_backlog = len(self._unstored) > self._slot_count
+        may_get_isolated = any(other.is_idle for other in self._in_flight)
+        if self._has_finished() or not worker.may_claim() or is_held_up or has_backlog or may_get_isolated:
             return exchange
         queues = tuple(queue for slots in worker.slots for queue in slots.unpaused_queues(now))
-        exchange.demands = [demand for slots in worker.slots for demand in slots.demands(now)]
+        exchange.demands = [demand for slots in worker.slots for demand in slots.demands(now, self._batch_max)]
         if self._once and exchange.demands:
             exchange.demands = [replace(exchange.demands[0], queues=queues, limit=1)]
-        if self._looks_for_isolated:
-            exchange.isolated_from, exchange.is_idle = queues, not self._running
+        if self._looks_for_isolated and queues:
+            exchange.isolated_from, exchange.is_idle = queues, not (self._running or self._in_flight)
         return exchange
 
     def _store_separately(self, batch: Sequence[Attempt]) -> None:
@@ -232,12 +295,10 @@ class Scheduler:
             self._worker.ledger.remove(attempt)
         return self._unstored.pop(attempt)
 
-    def _start(self, exchange: Exchange, answer: Exchanged) -> None:
+    def _start(self, claims: Sequence[Claim]) -> None:
         """Give new claims their slots, and call their handlers."""
         worker, now = self._worker, self._worker.now()
-        self._has_asked = True
-        self._learn_from(exchange, answer)
-        attempts = [Attempt(claim, self._slots_of[claim.queue], now, worker.is_stopping) for claim in answer.claims]
+        attempts = [Attempt(claim, self._slots_of[claim.queue], now, worker.is_stopping) for claim in claims]
         if not attempts:
             return
         for attempt in attempts:
@@ -259,11 +320,11 @@ class Scheduler:
         self._keeper.set_alarm(attempts)
         self._runner.start(attempts)
 
-    def _learn_from(self, exchange: Exchange, answer: Exchanged) -> None:
+    def _learn_from(self, exchange: Exchange, answer: Exchanged, *, is_outdated: bool) -> None:
         """Ask for the tasks of an empty queue again only after a notice, or at the next poll."""
         if exchange.isolated_from:
             self._looks_for_isolated = self._must_drain = answer.is_isolated or answer.must_drain
-        if self._must_drain:
+        if self._must_drain or is_outdated:
             return
         claimed = Counter(claim.queue for claim in answer.claims)
         for demand in exchange.demands:
@@ -279,25 +340,15 @@ class Scheduler:
             return
         if not self._ended and not self._is_work_announced:
             self._sleep(LOCKED_SECONDS if self._unstored else self._poll_at - self._worker.now())
+        self._gather()
+
+    def _gather(self) -> None:
         self._is_gathering = True
         until = time.monotonic() + GATHER_SECONDS
-        while 0 < len(self._ended) < self._running and (left := until - time.monotonic()) > 0:
+        while 0 < len(self._ended) < min(self._running, self._batch_max) and (left := until - time.monotonic()) > 0:
             self._sleep(left)
         self._is_gathering = False
 
     def _sleep(self, seconds: float) -> None:
-        with suppress(Empty):
+        with self._unlocked(), suppress(Empty):
             self._wakes.get(timeout=max(0.0, seconds))
-
-
-def outcome_of(
-    claim: Claim, ending: Ending, answer: Updated, waited_seconds: float | None = None, ran_seconds: float | None = None
-) -> Outcome:
-    """Return how an attempt ended, given what the database has made of its ending."""
-    kind, error = ending.kind, ending.error
-    if answer.state == states.DONE:  # Perhaps by the handler's own transaction, whatever it did afterwards.
-        kind, error = Kind.DONE, None
-    elif answer.state == LOST:
-        kind, error = Kind.LOST, answer.reason
-    about = (claim.queue, claim.message_id, waited_seconds, ran_seconds)
-    return Outcome(claim.task_id, answer.state, answer.fence, claim.attempt, error, kind, *about)

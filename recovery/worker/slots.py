@@ -34,7 +34,7 @@ class QueueHealth:
 
 
 class Slots:
-    """A route at work. Only the worker's own thread changes it."""
+    """A route at work. Only the scheduler changes it."""
 
     def __init__(self, route: Route, count: int, timeout_seconds: float | None, pause_after: int) -> None:
         self.handler, self.queues, self.backoff = route.handler, route.queues, route.backoff
@@ -56,16 +56,17 @@ class Slots:
         """Return the queues whose tasks this worker claims now."""
         return [queue for queue, health in self.health.items() if health.paused_until <= now]
 
-    def demands(self, now: float) -> list[Demand]:
-        """Return what to claim for the free slots."""
-        if not (self.free and self.may_have_work):
+    def demands(self, now: float, limit: int) -> list[Demand]:
+        """Return what to claim for up to `limit` free slots."""
+        free = min(self.free, limit)
+        if free <= 0 or not self.may_have_work:
             return []
         queues = self.unpaused_queues(now)
         healthy = tuple(queue for queue in queues if not self.health[queue].pause_seconds)
         on_trial = tuple(queue for queue in queues if queue not in healthy and not self.health[queue].running)
-        if self.free == 1:
+        if free == 1:
             return [Demand(healthy + on_trial, 1)] if healthy or on_trial else []
-        demands = (Demand(healthy, self.free - bool(on_trial)), Demand(on_trial, 1))
+        demands = (Demand(healthy, free - bool(on_trial)), Demand(on_trial, 1))
         return [demand for demand in demands if demand.queues]
 
     def occupy(self, claim: Claim) -> None:

@@ -29,7 +29,7 @@ from recovery.worker.attempt import INTERRUPT, LOOK_SECONDS, Ending, Interruptio
 from recovery.worker.ledger import Ledger
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, logger
 from recovery.worker.runner import call_hooks, on_interrupt, run_to_end
-from recovery.worker.scheduler import LOCKED_SECONDS, Scheduler, outcome_of
+from recovery.worker.scheduler import LOCKED_SECONDS, Scheduler
 from recovery.worker.slots import FAILURES_MAX, Slots
 
 NOTE_SECONDS: Final = 60.0
@@ -262,7 +262,7 @@ class Worker(Loop):
             answers.update(zip((update.claim for update in updates), updated, strict=True))
             if updates := [update for update in updates if answers[update.claim].state == LOCKED]:
                 time.sleep(LOCKED_SECONDS)
-        return [outcome_of(claim, ending, answers[claim]) for claim, ending in ended]
+        return [endings.outcome_of(claim, ending, answers[claim]) for claim, ending in ended]
 
 
 def _routes(handler: handlers.Handler | App, queues: Sequence[str] | None) -> list[Route]:

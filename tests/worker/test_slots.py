@@ -214,3 +214,22 @@ def test_5_4_and_5_5_delay(queue, clock, verb, arguments, attempt):
     assert queue.claim("w") is None
     clock.advance(1)
     assert queue.claim("w").attempt == attempt
+
+
+def test_4_12_hundreds_of_slots(open_queue):
+    """On a server, two exchanges overlap. Still each task runs once, within the slots, and an isolated one alone."""
+    queue = open_queue(clock=None, lease_seconds=600)
+    (isolated, *_) = fill(queue, 600, deadline=None, max_attempts=2)
+    open_queue(clock=None, lease_seconds=0.001).claim("dead")
+    wait_for(lambda: queue.reconcile().tasks)
+    running, calls = set(), []
+
+    async def handler(payload):
+        running.add(payload["n"])
+        calls.append(len(running))
+        await asyncio.sleep(payload["n"] % 5 / 200)
+        running.remove(payload["n"])
+        return len(running)
+
+    assert list(drain(queue, handler, slots=100).values()) == ["done"] * 600
+    assert (len(calls), max(calls) <= 100, queue.task(isolated).result) == (600, True, 0)
