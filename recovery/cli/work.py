@@ -16,6 +16,7 @@ from recovery.cli.files import read_text
 from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
 from recovery.cli.terminal import one_line
+from recovery.compat.handlers import current_handler
 from recovery.errors import Misconfigured
 from recovery.model.messages import DEFAULT_QUEUES
 from recovery.model.validation import JSON_BYTES_MAX
@@ -148,7 +149,7 @@ def work(
         if app:
             return load_app(app[0])
         if handler:
-            return handlers.load(handler[0])
+            return current_handler(handlers.load(handler[0]))
         if agent is not None:
             return AgentHandler(queue, agent, program or [], instructions=rules, sends_to=to or (), **place)
         return CommandHandler(queue, program or [])

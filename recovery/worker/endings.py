@@ -31,7 +31,7 @@ def of_result(claim: Claim, result: Any, settings: Settings) -> Ending:
         if result.then and settings.principal is None:
             return of_error(claim, handlers.Postponed(NO_SENDER, seconds=math.inf))
         result, then = result.result, following_messages(result.then or (), claim.task_id, settings)
-    _, text = checked_finish(claim, result, settings.json_bytes_max)
+    _, text = checked_finish(claim, result, settings.result_bytes_max)
     return Ending(Kind.DONE, Update(claim, Action.FINISH, text, then))
 
 
