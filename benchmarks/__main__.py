@@ -22,6 +22,7 @@ SCENARIOS = {
     "end-to-end": "one message at a time, from receive to its reply's receipt",
     "callers": "threads that call one queue at the same time",
     "growth": "end-to-end beside many other tasks",
+    "status": "`recovery status` and the page beside many ended tasks",
     "peers": "the throughput of `recovery work`, beside other queues",
     "sending": "`send` by 1 and by 32 callers, beside other queues",
     "latency": "from `send` to an idle worker's handler, beside pgqueuer",

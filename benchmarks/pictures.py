@@ -53,6 +53,7 @@ LINES = {
         "other_tasks", "rows", "whole_way_ms", "other tasks in the tables", "from sender to receipt, ms (median)",
         lambda state: f"Beside tasks that {'are finished' if state == 'finished' else 'wait'}",
     ),
+    "status": Lines("view", "ended_tasks", "median_ms", "ended tasks", "ms (median)", str, same_scale=False),
     "memory": Lines("queue", "tasks", "worker_mb", "tasks done", "resident memory, MB", str),
 }  # fmt: skip
 BARS = {

@@ -155,10 +155,12 @@ class _Survey(Repository):
             sentence = f"{_replies(rows.total)} will be delivered again after an error"
             concerns.append(rows.concern(kinds.REPLIES_RETRYING, sentence, suggested("show", rows.task_ids[0][:12])))
         for name in filter(self._collects, OutboxRepository(self.connection, self.settings).recipients()):
-            is_untried = is_pending & ~has_failed & (outbox.c.recipient == name)
+            # If PostgreSQL saw the name, it would expect a share of all uncollected replies, and read them all.
+            unseen = sa.select(sa.literal(name)).scalar_subquery()
+            is_untried = is_pending & ~has_failed & outbox.c.recipient.between(unseen, unseen)
             to_deliver += self._count(is_untried)
             is_old = outbox.c.available_at <= self.now - 60 * STALLED_MINUTES
-            if rows := self._rows(outbox, is_untried & is_old, outbox.c.available_at):
+            if rows := self._rows(outbox, is_untried & is_old, outbox.c.recipient):
                 sentence = f"{_replies(rows.total)} to {name!r} waiting for more than {STALLED_MINUTES} minutes"
                 concerns.append(
                     rows.concern(kinds.REPLIES_STALLED, sentence, suggested("deliver", **{"as": name, "to": "URL"}))

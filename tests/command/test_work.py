@@ -212,6 +212,7 @@ def test_metrics(command):
     text = metrics()
     assert 'recovery_tasks{queue="default",state="waiting"} 1.0' in text
     assert "recovery_workers 1.0" in text
+    assert 'recovery_attention{kind="no_worker"} 1.0' in text
     process.terminate()
     assert command.end(process).code == 0
 

@@ -112,6 +112,28 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
     assert not found
 
 
+def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url, clock):
+    """Neither tasks that are done, nor replies that were delivered or that nobody collects."""
+    fill(engine)
+    run_script(
+        database_url,
+        "UPDATE tasks SET state = 'done', ended_at = 1, lease_until = NULL;"
+        "DELETE FROM outbox WHERE state = 'sending';"
+        "UPDATE outbox SET recipient = 'nobody', available_at = 1 WHERE state = 'pending';",
+    )
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    queue.receive(envelope("late", deadline=1), AUTH)
+    steps = []
+    if backend == "postgresql":
+        analyse(engine)
+    else:
+        with engine.connect() as connection:
+            connection.connection.driver_connection.set_progress_handler(lambda: steps.append(1), ROWS // 3)
+    with rows_read(engine) if backend == "postgresql" else contextlib.nullcontext(steps) as found:
+        assert [concern.kind for concern in queue.overview().attention] == ["expired"]
+    assert not found
+
+
 @contextlib.contextmanager
 def rows_read(engine):
     """Collect the tables of PostgreSQL of which too many rows are read, with or without an index."""
