@@ -41,7 +41,7 @@ ENDED = (
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     """Measure with a thousand and with `sizes.rows` ended tasks."""
     with ExitStack() as stack:
-        views = {}
+        views: dict[tuple[str, int], Callable[[], bytes]] = {}
         for rows in sorted({FEW, sizes.rows}):
             say(f"{database.name}: storing {rows:,} ended tasks")
             tables = stack.enter_context(database.new_tables())

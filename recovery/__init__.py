@@ -45,6 +45,7 @@ from recovery.model.messages import (
     WorkerPause,
     WorkerStatus,
 )
+from recovery.model.overview import Concern, Overview
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import Counts, Explanation
 from recovery.operations.maintenance import restore
@@ -78,6 +79,7 @@ __all__ = [
     "Busy",
     "Claim",
     "CommitUnknown",
+    "Concern",
     "Counts",
     "Delivery",
     "Dispatched",
@@ -96,6 +98,7 @@ __all__ = [
     "NotFound",
     "OutboxRepository",
     "Overloaded",
+    "Overview",
     "PayloadCollision",
     "Permanent",
     "Queue",
