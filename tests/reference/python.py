@@ -16,7 +16,12 @@ INTRODUCTION = """# Python reference
 `make reference` generates this page from the docstrings. Import the names from `recovery`, unless their heading names
 a module. Times are seconds since the epoch. [The contract](contract.md) has the limits and the numbered clauses, and
 [Upgrading](upgrading.md) the deprecated names."""
-MODULES = {"recovery": None, "recovery.handlers": "Handlers", "recovery.testing": "Testing"}
+MODULES = {
+    "recovery": None,
+    "recovery.handlers": "Handlers",
+    "recovery.worker": "Handlers",
+    "recovery.testing": "Testing",
+}
 SECTIONS = ("Queues and receivers", "Functions", "Handlers", "Testing", "Values", "Errors", "Repositories")
 
 
@@ -63,7 +68,7 @@ def is_current(name, thing):
 
 
 def section_of(thing):
-    if thing.__module__.startswith(("recovery.handlers", "recovery.worker")):
+    if thing.__module__.startswith(("recovery.handlers", "recovery.app")):
         return "Handlers"
     if not inspect.isclass(thing):
         return "Functions"
@@ -89,7 +94,7 @@ def class_blocks(kind, described):
     if inspect.isfunction(kind.__init__) and not dataclasses.is_dataclass(kind):
         yield inspect.cleandoc(kind.__init__.__doc__ or "")
     shared, blocks = {}, []
-    for name, member, function in members(kind):
+    for name, member, function in [] if issubclass(kind, BaseException) else members(kind):
         first = described.setdefault(inspect.unwrap(function), kind.__name__)
         if first != kind.__name__:
             shared.setdefault(first, []).append(f"[`{name}`](#{first.lower()}{name})")
