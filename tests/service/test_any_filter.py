@@ -11,10 +11,13 @@ from recovery.model.states import TASK_ENDED
 PIECES = ("a", "A", "é", "É", "e\u0301", "%", "_", "\\", "*", "[a]", " ", "'", "1", "😀", "retry:")
 NAMES = ("q", "Q", "q ", "q%", "é", "1", "1.0")
 MEETS = {
+    "state": lambda task, state: task.state == state or (state == "retrying" and task.message_id == "again"),
     "message_id": lambda task, part: part in task.message_id,
     "root": lambda task, root: root in (task.root, task.task_id),
     "since": lambda task, since: task.received_at >= since,
     "until": lambda task, until: task.received_at < until,
+    "ended_since": lambda task, since: task.ended_at is not None and task.ended_at >= since,
+    "ended_until": lambda task, until: task.ended_at is not None and task.ended_at < until,
 }
 """Any other criterion is equal to the field of its name."""
 
@@ -45,6 +48,8 @@ def fill(queue, clock, rng):
             queue.retry(claim.task_id)
         elif number % 7 == 2:
             queue.cancel(claim.task_id)
+    queue.send("again", {}, message_id="again")
+    queue.fail(queue.claim("w", ["again"]), "no")
     clock.advance(7)
 
 
@@ -64,6 +69,7 @@ def test_8_2_any_filter(open_queue, clock, remote, api, token, command):
     assert {task.state for task in tasks} >= {"pending", "running", *TASK_ENDED}
     assert [status.queue for status in queue.queues()] == sorted({task.queue for task in tasks})
     filters = [random_filter(tasks, rng) for _ in range(60)] + [{"message_id": piece} for piece in PIECES]
+    filters += [{"state": state} for state in CRITERIA["state"].rule.schema["enum"]]
     for number, wanted in enumerate(filters):
         expected = [task for task in tasks if meets(task, wanted)]
         assert queue.tasks(**wanted) == expected, wanted

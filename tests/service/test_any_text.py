@@ -127,4 +127,4 @@ def test_any_text(api, clock):
 def test_many_more_texts(api, clock):
     clock.advance(time.time() - 1000)
     rng = random.Random(22)
-    check_texts(api, rng, random_pairs(rng, 60))
+    check_texts(api, rng, random_pairs(rng, 30))

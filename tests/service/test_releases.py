@@ -128,7 +128,8 @@ def test_6_11_a_worker_of_2c0ea14_uses_this_service(released, command, token):
 
 @pytest.mark.proof
 @on_sqlite
-def test_6_11_this_worker_uses_a_service_of_2c0ea14(released, command, monkeypatch):
+def test_6_11_this_client_uses_a_service_of_2c0ea14(released, command, monkeypatch):
+    """Only `recovery work` needs a newer one, and says so before it claims anything."""
     assert released.end(released.start("migrate")).code == 0
     created = released.end(released.start("token", "create", "shop", "--send", "code", "--work", "code"))
     monkeypatch.setenv("RECOVERY_TOKEN", created.out.strip())
@@ -137,6 +138,9 @@ def test_6_11_this_worker_uses_a_service_of_2c0ea14(released, command, monkeypat
     exec(EVERY_CALL, {"url": api.url})
     command.url = api.url
     assert command.run("send", "--to", "code", "--id", "m-1", "hello").code == 0
-    assert command.run("work", "--handler", "work_of:ok", "--queue", "code", "--drain").out == "done     'm-1'\n"
+    refused = command.run("work", "--handler", "work_of:ok", "--queue", "code", "--drain")
+    assert (refused.code, "Upgrade the service" in refused.err) == (2, True)
+    with Queue.open(api.url) as queue:
+        queue.finish(queue.claim("w", ["code"]), 5)
     for arguments in (["wait", "m-1"], ["show", "m-1"], ["list"], ["retry", "--state", "failed", "--yes"]):
         assert command.run(*arguments).code == 0, arguments
