@@ -62,7 +62,7 @@ SETTINGS: dict[str, Any] = {
 OUTAGES = (Busy, Unavailable, CommitUnknown)
 EXPECTED = (*OUTAGES, Fenced, PayloadCollision)
 """What faults and competitors cause. Any other error is a violation."""
-OPEN_MAX = 300
+OPEN_MAX = 600
 ANSWER_SECONDS = 1.0
 LIFE_SECONDS = (2.0, 8.0)
 BURST = 12
@@ -99,7 +99,7 @@ def send(actor: Actor) -> None:
     queue, chance = actor.subject, actor.chance
     number = next(actor.numbers)
     if number % 20 == 0:
-        while sum(queue.queue.counts().open.values()) > OPEN_MAX:
+        while backlog(queue.queue) > OPEN_MAX:
             time.sleep(0.2)
     envelope = message(f"{actor.name}:{number}", chance, chance.choice(("default", *QUEUES)))
     ack = until_answered(queue.receive, envelope, AUTH)
@@ -114,6 +114,12 @@ def send(actor: Actor) -> None:
         more = [message(f"{actor.name}:{number}:{position}", chance, "commands") for position in range(BURST)]
         until_answered(queue.receive_all, [envelope, *more], AUTH)
     time.sleep(chance.uniform(0, 0.15))
+
+
+def backlog(queue: Queue) -> int:
+    """How many tasks and replies are open."""
+    counts = queue.counts()
+    return sum(counts.open.values()) + counts.delivery["pending"] + counts.delivery["sending"]
 
 
 def message(message_id: str, chance: random.Random, queue: str) -> Envelope:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import fcntl
 import functools
 import os
 import random
+import signal
 import sys
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from recovery import Claim
+from recovery.cli.app import load_command, main
 from recovery.handlers import Permanent
 from recovery.testing import History
 from recovery.testing.recording import record_result
@@ -25,18 +28,37 @@ SLOTS = {"threads": 4, "coroutines": 20}
 """By the name of the handler."""
 STEM_VARIABLE = "RECOVERY_TORTURE_STEM"
 _opening = threading.Lock()
+load_command("work")  # Once, before the forks.
 
 
-def live(plan: Plan, role: str, name: str) -> NoReturn:
-    """Become `recovery work`, in a process that was just forked. What it prints goes to NAME.log."""
-    log = os.open(plan.folder / f"{name}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+def live(plan: Plan, role: str, name: str) -> None:
+    """Be `recovery work`, in a process that was just forked. What it prints goes to NAME.log.
+
+    A new interpreter would spend most of its short life on imports.
+    """
+    atexit._clear()  # A worker runs these, and the torture's would remove its database.
+    sys.stdout = sys.stderr = (plan.folder / f"{name}.log").open("a", buffering=1)
     for stream in (1, 2):
-        os.dup2(log, stream)
+        os.dup2(sys.stdout.fileno(), stream)
+    _stop_with_parent()
     options = [f"--handler={__name__}:{role}", f"--slots={SLOTS[role]}", f"--owner={name}"]
     options += [f"--table-prefix={plan.prefix}", f"--lease-seconds={LEASE_SECONDS}", "--grace=0.5"]
     options += [f"--queue={queue}" for queue in COMMAND_QUEUES]
-    environment = os.environ | {"RECOVERY_URL": plan.url, STEM_VARIABLE: str(plan.folder / name)}
-    os.execve(sys.executable, [sys.executable, "-m", "recovery", "work", *options], environment)
+    os.environ.update({"RECOVERY_URL": plan.url, STEM_VARIABLE: str(plan.folder / name)})
+    sys.argv = ["recovery", "work", *options]
+    main()
+
+
+def _stop_with_parent() -> None:
+    """A worker waits for its database for ever, also if the torture itself was killed."""
+    parent = os.getppid()
+
+    def stop_if_orphaned(*_: object) -> None:
+        if os.getppid() != parent:
+            signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGALRM, stop_if_orphaned)
+    signal.setitimer(signal.ITIMER_REAL, 1, 1)
 
 
 def threads(_payload: Any, claim: Claim) -> Any:

@@ -207,10 +207,7 @@ def drain(tables: Tables, folder: Path) -> list[Violation]:
 
 def _drain(tables: Tables, queue: RecordedQueue, receiver: object) -> None:
     until = time.monotonic() + DRAIN_SECONDS
-    while True:
-        counts = queue.queue.counts()
-        if not sum(counts.open.values()) + counts.delivery["pending"] + counts.delivery["sending"]:
-            return
+    while actors.backlog(queue.queue):
         if time.monotonic() > until:
             raise TimeoutError(f"after {DRAIN_SECONDS:.0f} quiet seconds some work is still open")
         with tables.begin() as connection:  # Skip the backoff of `recovery work`, which can be an hour.
