@@ -2,28 +2,32 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import re
-import shutil
 import subprocess
 import sys
 import uuid
 from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from recovery.agents.places import Worktree, checked_repository
+from recovery.agents.failures import complains, no_tools, obstacle
+from recovery.agents.places import NAME, OTHER_REPOSITORY, Worktree, checked_repository, folder_key, locked
 from recovery.agents.profiles import PROFILES, Report, events
-from recovery.agents.runs import Runs, has_refused, read_end, tail
+from recovery.agents.reports import last_error
+from recovery.agents.runs import Runs, checkpoint_of, has_refused, read_end, read_stream, tail
+from recovery.agents.worker_faults import check_program, sparing_the_task
 from recovery.errors import Misconfigured
-from recovery.handlers import Failed, Postponed
+from recovery.handlers import Failed
 from recovery.model.canonical import canonical_json
 from recovery.model.messages import Claim
 from recovery.queue import Queue
 from recovery.storage.database import url_of
-from recovery.storage.settings import data_folder
+from recovery.storage.settings import make_data_folder
+
+__all__ = ["AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
 
 OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
 """How much an agent may print. It tells everything that it does."""
@@ -59,8 +63,7 @@ class AgentHandler:
             raise Misconfigured(
                 f"The agents are {', '.join(PROFILES)}. For another program, write it after two dashes."
             )
-        if shutil.which(agent) is None:
-            raise Misconfigured(f"The program {agent} is not installed, or not in PATH.")
+        check_program(agent, Path(folder or ".").absolute())
         if folder is not None and repository is not None:
             raise Misconfigured("Choose a folder or a worktree, not both.")
         self._queue, self._runs, self._name = queue, Runs(queue), agent
@@ -68,24 +71,48 @@ class AgentHandler:
         self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
         if sends_to and queue.settings.principal is None:
             raise Misconfigured("To send tasks, the agent needs a name: --as NAME.")
+        if sends_to and find_spec("mcp") is None:
+            raise Misconfigured("To send tasks, the agent needs an extra: install recovery[mcp].")
         if sends_to and self._profile.setup is not None and not has_tools(agent):
             raise Misconfigured(
                 f"{agent} takes tools from your own configuration only. Run once: {self._profile.setup}"
             )
         self._repository = None if repository is None else checked_repository(repository)
 
+    @sparing_the_task(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Let the agent do the task, and return its answer."""
-        worktree = None
-        if self._repository is not None:
-            worktree = Worktree.of_task(self._repository, claim.task_id)
-            worktree.open(self._commit_of_parent(claim))
-        report = self._work(payload, claim, worktree.folder if worktree else self._folder)
-        result: dict[str, Any] = {"answer": report.answer}
-        if worktree is not None:
-            result |= worktree.close(f"Task {claim.message_id}")
-        facts = {"tokens": report.tokens, "cost_usd": report.cost_usd}
-        return result | {name: value for name, value in facts.items() if value is not None}
+        if self._repository is None:
+            return result_of(self._work(payload, claim, self._folder))
+        with sparing_the_task(began=False):
+            worktree = self._open_worktree(self._repository, claim)
+            claim = self._runs.remember(claim, worktree=worktree.folder.name)
+        try:
+            report = self._work(payload, claim, worktree.folder)
+            with locked(self._repository):
+                return result_of(report) | worktree.close(f"Task {claim.message_id}")
+        except Failed as error:
+            place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
+            error.args = (error.summary + place + str(error).removeprefix(error.summary),)
+            raise
+
+    def _open_worktree(self, repository: Path, claim: Claim) -> Worktree:
+        """Go on in the worktree that the checkpoint names, or else create one."""
+        checkpoint, commit = checkpoint_of(claim), self._commit_of_parent(claim)
+        name = str(checkpoint.get("worktree", ""))
+        if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release has begun the task.
+            name = Path(str(run.get("folder"))).name[:12]
+        try:
+            with locked(repository):
+                is_known = NAME.fullmatch(name)
+                worktree = Worktree.named(repository, name) if is_known else Worktree.of_task(repository, claim.task_id)
+                worktree.open(commit)
+        except Failed as error:
+            if name or commit:  # The task's own branch or commit may be the cause.
+                checked_repository(str(repository))
+                raise
+            raise Misconfigured(f"No worktree can be created: {error}") from error
+        return worktree
 
     def _work(self, payload: Any, claim: Claim, place: Path) -> Report:
         """Take over an agent that an earlier attempt has started, resume its session, or begin a new one."""
@@ -93,21 +120,21 @@ class AgentHandler:
         if earlier is not None:
             if self._runs.can_take_over(claim, earlier):
                 self._runs.wait(claim, earlier)
-                if (report := self._read(earlier)).answer is not None and not has_refused(earlier):
+                if self._failure(report := self._read(earlier), earlier) is None:
                     return report
-            session = self._read(earlier).session or json.loads((earlier / "run.json").read_text())["session"]
+            session = self._read(earlier).session or json.loads(read_stream(earlier / "run.json") or "{}").get(
+                "session"
+            )
         for resumes in (True, False) if session else (False,):
             if not resumes:  # A session that was killed early may be "in use" and "not found" at once.
                 session = None if self._profile.chooses_session else str(uuid.uuid4())
             run = self._run(payload, claim, place, session, resumes=resumes)
-            report, output = self._read(run), self._text(run)
-            if report.answer is not None:
-                if has_refused(run):
-                    raise Failed("The agent has ended, but a task that it sent was not stored.")
-                return report
-            if not (resumes and complains(output, self._profile.no_session)):
+            report = self._read(run)
+            if not (resumes and report.answer is None and complains(self._text(run), self._profile.no_session)):
                 break
-        raise self._failure(output, run)
+        if (failure := self._failure(report, run)) is not None:
+            raise failure
+        return report
 
     def _run(self, payload: Any, claim: Claim, place: Path, session: str | None, *, resumes: bool) -> Path:
         def command(run: Path) -> list[str]:
@@ -115,10 +142,11 @@ class AgentHandler:
             return self._profile.command(session, [*tools, *self._arguments], resumes=resumes)
 
         prompt = prompt_of(payload, claim, self._instructions, is_again=resumes)
-        lock = data_folder() / "places" / hashlib.sha256(str(place.resolve()).encode()).hexdigest()[:16]
-        lock.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with sparing_the_task(began=False):
+            lock = make_data_folder("places") / folder_key(place)
         options = {"cwd": str(place), "place": str(lock), "environment": {}, "bytes_max": OUTPUT_BYTES_MAX}
-        run = self._runs.start(claim, command, prompt, session=session, **options)
+        unset = () if self._repository is None else OTHER_REPOSITORY
+        run = self._runs.start(claim, command, prompt, session=session, unset=unset, **options)
         self._runs.wait(claim, run)
         return run
 
@@ -130,30 +158,32 @@ class AgentHandler:
         (run / "mcp.json").write_text(json.dumps(role | {"url": url_of(self._queue)}))
         server = {
             "command": sys.executable,
-            "args": ["-m", "recovery", "mcp", "--run", str(run)],
+            "args": ["-P", "-m", "recovery", "mcp", "--run", str(run)],  # -P: import nothing from the project.
             "env": {name: os.environ[name] for name in ("PYTHONPATH", "XDG_DATA_HOME") if name in os.environ},
         }
         return list(self._profile.tools(server))
 
-    def _failure(self, output: str, run: Path) -> Exception:
-        """Return what an agent without an answer means for the task."""
-        if complains(output, self._profile.not_signed_in):
-            return Postponed(f"{self._name} is not signed in. Start it once in a terminal, and sign in.")
-        if complains(output, self._profile.limit_reached):
-            return Postponed(f"{self._name} has reached the limit of its account.")
-        log = events(output)
+    def _failure(self, report: Report, run: Path) -> Exception | None:
+        """Return why a run has not done the task, or None if it has."""
+        if self._sends_to and report.lacks_our_tools:
+            return no_tools(self._name, report)
+        if report.answer is not None:
+            return Failed("The agent has ended, but a task that it sent was not stored.") if has_refused(run) else None
         end = read_end(run)
+        has_ended_itself = end["why"] is None and end["code"] >= 0 and not end.get("was_signalled")
+        if has_ended_itself and (pause := obstacle(self._name, report, self._text(run))):
+            return pause
         why = end["why"] or f"{self._name} has ended without an answer (exit code {end['code']})"
-        if any(event.get("stopReason") == "Cancelled" for event in log) and not end["why"]:
-            why = f"{self._name} has ended, because it wanted to use a tool that it may not use. Allow it after `--`."
-        return Failed(why, last_error(log) or tail(run / "errors"))
+        if has_ended_itself and report.error_code == "Cancelled":
+            why = f"{self._name} has ended, because it wanted to use a tool that it may not use. Allow it after `--`"
+        return Failed(why, report.error or tail(run / "errors"))
 
     def _read(self, run: Path) -> Report:
         return self._profile.read(events(self._text(run, errors=False)))
 
     def _text(self, run: Path, *, errors: bool = True) -> str:
         files = ("output", "errors") if errors else ("output",)
-        return "\n".join((run / name).read_text(errors="replace") for name in files if (run / name).exists())
+        return "\n".join(read_stream(run / name) for name in files)
 
     def _commit_of_parent(self, claim: Claim) -> str | None:
         """Go on from where the parent's agent has ended."""
@@ -167,21 +197,16 @@ class AgentHandler:
 
 def has_tools(agent: str) -> bool:
     """Whether an agent's own configuration has our tools."""
-    listed = subprocess.run([agent, "mcp", "list"], capture_output=True, text=True, check=False)
+    listed = subprocess.run(
+        [agent, "mcp", "list"], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
     return "recovery" in listed.stdout
 
 
-def complains(output: str, any_of: Sequence[str]) -> bool:
-    """Whether an agent ended with one of these texts. What the model and its tools have written does not count."""
-    others = [line for line in output.splitlines() if not line.startswith("{")]
-    text = "\n".join([*others, last_error(events(output))]).lower()
-    return any(one.lower() in text for one in any_of)
-
-
-def last_error(log: Sequence[dict[str, Any]]) -> str:
-    """Return the last error that an agent has reported."""
-    errors = [event.get("message") or event.get("result") for event in log if event.get("type") in ("error", "result")]
-    return str(errors[-1]) if errors and errors[-1] else ""
+def result_of(report: Report) -> dict[str, Any]:
+    """Return an agent's answer, with what else it has reported."""
+    facts = {"tokens": report.tokens, "cost_usd": report.cost_usd, "denied_tools": list(report.denied_tools) or None}
+    return {"answer": report.answer} | {name: value for name, value in facts.items() if value is not None}
 
 
 def prompt_of(payload: Any, claim: Claim, instructions: str, *, is_again: bool) -> str:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from recovery.agents.runs import Runs, read_end, tail
+from recovery.agents.runs import Runs, read_end, read_stream, tail
+from recovery.agents.worker_faults import check_program, sparing_the_task
+from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.handlers import Failed
 from recovery.model.canonical import canonical_json
 from recovery.model.messages import Claim
+from recovery.model.validation import JSON_BYTES_MAX, encoded_json
 from recovery.queue import Queue
 
 FAILED_FOR_GOOD: Final = 65
@@ -21,7 +26,7 @@ class CommandHandler:
     """Runs a program for each task: `Worker(queue, CommandHandler(queue, ["./check", "--strict"]))`.
 
     The program gets the payload as JSON on standard input. Its standard output is the result, as JSON or as text. Exit
-    code 0 means done, 65 failed for good, any other failed.
+    code 0 means done, 65 failed for good, any other failed. Raises Misconfigured for a program that cannot be started.
     """
 
     def __init__(
@@ -32,13 +37,17 @@ class CommandHandler:
         cwd: str | Path = ".",
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        self._runs, self._command = Runs(queue), list(command)
+        if not command:
+            raise Misconfigured("command must name a program.")
+        check_program(os.fspath(command[0]), Path(cwd).absolute(), (environment or {}).get("PATH"))
+        self._runs, self._command = Runs(queue), list(map(os.fspath, command))
         self._run = {
             "cwd": str(Path(cwd).absolute()),
             "environment": dict(environment or {}),
             "bytes_max": queue.settings.json_bytes_max,
         }
 
+    @sparing_the_task(began=True)
     def __call__(self, payload: Any, claim: Claim) -> Any:
         """Run the program to its end, or take over one that an earlier attempt has started."""
         folder = self._runs.earlier(claim)
@@ -50,8 +59,13 @@ class CommandHandler:
             raise Failed(end["why"], errors)
         if end["code"] != 0:
             raise Failed(f"exit code {end['code']}", errors, retryable=end["code"] != FAILED_FOR_GOOD)
-        text = (folder / "output").read_text(errors="replace")
-        try:
-            return json.loads(text)
-        except (ValueError, RecursionError):
-            return text.removesuffix("\n")
+        return result_of(read_stream(folder / "output"))
+
+
+def result_of(output: str) -> Any:
+    """Return what a program has printed, as JSON or as text. A version or a commit id only looks like a number."""
+    with suppress(ValueError, RecursionError, InvalidEnvelope):
+        value = json.loads(output)
+        if type(value) not in (int, float) or encoded_json(value, "result", JSON_BYTES_MAX) == output.strip():
+            return value
+    return output.removesuffix("\r\n" if output.endswith("\r\n") else "\n")

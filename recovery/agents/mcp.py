@@ -15,18 +15,19 @@ import platform
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, TextIO, TypeVar
 
 from recovery.agents.runs import REFUSED
-from recovery.errors import Fenced, Misconfigured, NotFound, RecoveryError
-from recovery.model.canonical import canonical_json
+from recovery.errors import Fenced, Misconfigured, NotFound, PayloadCollision, RecoveryError
+from recovery.model.canonical import canonical_json, task_id
 from recovery.model.messages import Claim, Task
 from recovery.model.states import TASK_ENDED
 from recovery.queue.async_queue import AsyncQueue
-from recovery.storage.settings import data_folder
+from recovery.queue.waking import AsyncAlarm
+from recovery.storage.settings import make_data_folder
 
 R = TypeVar("R")
 WAIT_SECONDS_MAX: Final = 50
@@ -63,6 +64,9 @@ class Session:
         self._file: TextIO
         """Stores the claim. If the same program starts another server later, that one resumes the claim."""
         self._claim: Claim | None = None
+        self._is_unseen = False
+        """Whether the agent has not been given the task in hand yet."""
+        self._releases: set[asyncio.Task[None]] = set()
         self._ended: dict[str, Claim] = {}
         self._called_at = time.monotonic()
         self._lock = asyncio.Lock()
@@ -90,24 +94,52 @@ class Session:
         async with self._lock:
             if self._claim is not None:
                 with suppress(RecoveryError):
-                    await self._queue.release(self._claim)
+                    await self._queue.release(self._claim, began=not self._is_unseen)
                 await self._store_claim(None)
             if self._role.takes_from is not None:
                 Path(self._file.name).unlink(missing_ok=True)
 
     async def next_task(self, wait_seconds: int) -> dict[str, Any]:
-        """Return the task in hand, or claim the next one."""
-        until = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX)
-        while (claim := await self._claim_task()) is None and time.monotonic() < until:
-            await asyncio.sleep(0.5)
-        if claim is None:
-            return {"task": None}
+        """Return the task in hand, or claim the next one. A call that is cancelled gives back what it has claimed."""
+        until, alarm = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX), AsyncAlarm()
+        queues = [self._role.takes_from or ""]
+        try:
+            with self._queue._sync._watch_tasks(queues, alarm.wake) if wait_seconds > 0 else nullcontext():
+                while True:
+                    claim = await asyncio.shield(self._claim_task())  # Otherwise a committed claim could get lost.
+                    task = {"task": None} if claim is None else await self._describe(claim)
+                    if claim is not None and self._claim is not None and self._claim.task_id == claim.task_id:
+                        self._is_unseen = False
+                        return task
+                    if time.monotonic() >= until:
+                        return {"task": None}
+                    await alarm.sleep(min(1.0, until - time.monotonic()))
+        except BaseException:
+            release = asyncio.create_task(self._release_unseen())  # The MCP library would cancel an `await` here.
+            self._releases.add(release)
+            release.add_done_callback(self._releases.discard)
+            raise
+
+    async def _release_unseen(self) -> None:
+        async with self._lock:
+            if self._is_unseen and (claim := self._claim) is not None:
+                await self._store_claim(None)
+                with suppress(RecoveryError):
+                    await self._queue.release(claim, began=False)
+
+    async def _describe(self, claim: Claim) -> dict[str, Any]:
         prompt = claim.payload.get("prompt") if isinstance(claim.payload, dict) else None
         task: dict[str, Any] = {"task": claim.task_id[:12], "sender": claim.sender, "attempt": claim.attempt}
         task["prompt"] = prompt if isinstance(prompt, str) else canonical_json(claim.payload)
+        if isinstance(prompt, str) and len(claim.payload) > 1:
+            task["payload"] = {name: value for name, value in claim.payload.items() if name != "prompt"}
         stored = await self._queue.task(claim.task_id)
         root = (stored.root if stored else None) or claim.task_id
-        sent = [child for child in await self._queue.tasks(root=root, limit=1_000) if child.parent == claim.task_id]
+        chain = await self._queue.tasks(root=root, limit=1_000)
+        retried = {
+            other.task_id for other in chain if (other.sender, other.message_id) == (claim.sender, claim.message_id)
+        }
+        sent = [child for child in chain if child.parent == claim.task_id or child.parent in retried]
         if sent:
             task["sent_before"] = [
                 {"id": child.task_id[:12], "to": child.queue, "state": child.state} for child in sent
@@ -149,7 +181,8 @@ class Session:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
         payload = {"prompt": prompt} | ({"data": data} if data is not None else {})
         parent = self._parent()
-        words = canonical_json([parent.task_id if parent else None, to, payload, key])
+        first_id = task_id(parent.sender, parent.message_id) if parent else None  # The same for all its retries.
+        words = canonical_json([first_id, to, payload, key])
         message_id = f"{hashlib.sha256(words.encode()).hexdigest()[:24]}" if parent or key else None
         refused = None if self._role.run is None else self._role.run / f"{REFUSED}{message_id}"
         if refused is not None:
@@ -158,6 +191,10 @@ class Session:
         while True:
             try:
                 ack = await self._queue.send(to, payload, message_id=message_id, parent=self._parent())
+                sent_id, is_duplicate = ack.task_id, ack.duplicate
+                break
+            except PayloadCollision:  # The id stands for the words, so only the parent differs: this is a retry.
+                sent_id, is_duplicate = task_id(self._principal, str(message_id)), True
                 break
             except Fenced:
                 if refused is None or time.monotonic() > until:
@@ -165,7 +202,7 @@ class Session:
                 await asyncio.sleep(0.5)  # The worker has died. The next one takes this agent over.
         if refused is not None:
             refused.unlink(missing_ok=True)
-        return {"id": ack.task_id[:12], "sent_before": ack.duplicate}
+        return {"id": sent_id[:12], "sent_before": is_duplicate}
 
     async def result(self, identity: str, wait_seconds: int) -> dict[str, Any]:
         """Return what has become of a task that this principal has sent."""
@@ -181,7 +218,7 @@ class Session:
 
     def _parent(self) -> Claim | None:
         if self._role.run is None:
-            return self._claim
+            return None if self._is_unseen else self._claim
         return Claim(**json.loads((self._role.run / "claim.json").read_text()))
 
     async def _claim_task(self) -> Claim | None:
@@ -194,6 +231,7 @@ class Session:
                 await self._store_claim(None)
             queue = self._role.takes_from or ""
             await self._queue.note_worker(self._owner, [queue])
+            self._is_unseen = True
             await self._store_claim(await self._queue.claim(self._owner, [queue]))
             return self._claim
 
@@ -222,8 +260,7 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 def hold_session(program: str) -> tuple[str, TextIO]:
     """Find the first session of a program that no running server uses. Return its name and its file, now locked."""
-    sessions = data_folder() / "sessions"
-    sessions.mkdir(mode=0o700, parents=True, exist_ok=True)
+    sessions = make_data_folder("sessions")
     number = 0
     while True:
         number += 1

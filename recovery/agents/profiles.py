@@ -10,19 +10,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-Event = dict[str, Any]
+from recovery.agents.reports import Event, Report, events, read_claude, read_codex, read_grok, tokens
+
+__all__ = ["PROFILES", "Profile", "Report", "events", "tokens"]
+
 Server = Mapping[str, Any]
 """How to start the server of our tools: `command`, `args` and `env`."""
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """What an agent has reported. `answer` is None unless its turn has ended well."""
-
-    answer: str | None
-    session: str | None
-    tokens: int | None = None
-    cost_usd: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +38,8 @@ class Profile:
     """Returns the arguments that give the agent our tools, and permission to use them."""
     setup: str | None = None
     """What its user has to run once, if it takes tools from its own configuration only."""
+    unreachable: tuple[str, ...] = ()
+    """What it prints when its model does not answer, and there is no HTTP status."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line."""
@@ -52,56 +47,6 @@ class Profile:
         for word in self.resume if resumes else self.start:
             words += arguments if word == "{arguments}" else [word.replace("{session}", session or "")]
         return words
-
-
-def events(text: str) -> list[Event]:
-    """Return the events of an agent's output. Lines that are none are left out."""
-    found = []
-    for line in text.splitlines():
-        if line.startswith("{"):
-            try:
-                event = json.loads(line)
-            except ValueError:
-                continue  # It was killed while it wrote its last line.
-            found.append(event)
-    return found
-
-
-def tokens(usage: Mapping[str, Any] | None) -> int | None:
-    """Return how many tokens went in and out."""
-    return None if not usage else int(usage.get("input_tokens") or 0) + int(usage.get("output_tokens") or 0)
-
-
-def read_claude(log: Sequence[Event]) -> Report:
-    """The last `result` counts. `is_error` decides, because the subtype may say success beside it."""
-    results = [event for event in log if event.get("type") == "result"]
-    session = next((event["session_id"] for event in log if event.get("session_id")), None)
-    if not results:
-        return Report(None, session)
-    last = results[-1]
-    answer = None if last.get("is_error") else str(last.get("result") or "")
-    return Report(answer, session, tokens(last.get("usage")), last.get("total_cost_usd"))
-
-
-def read_codex(log: Sequence[Event]) -> Report:
-    """The answer is in one event, the end of the turn in another."""
-    session = next((event["thread_id"] for event in log if event.get("thread_id")), None)
-    ends = [event for event in log if event.get("type") == "turn.completed"]
-    if not ends:
-        return Report(None, session)
-    items = [event["item"] for event in log if event.get("type") == "item.completed"]
-    messages = [item["text"] for item in items if item.get("type") == "agent_message"]
-    return Report(messages[-1] if messages else "", session, tokens(ends[-1].get("usage")))
-
-
-def read_grok(log: Sequence[Event]) -> Report:
-    """The text comes in pieces. Any other stop reason than EndTurn is no good end."""
-    ends = [event for event in log if event.get("type") == "end"]
-    session = next((event["sessionId"] for event in log if event.get("sessionId")), None)
-    if not ends or ends[-1].get("stopReason") != "EndTurn":
-        return Report(None, session)
-    answer = "".join(str(event.get("data") or "") for event in log if event.get("type") == "text")
-    return Report(answer, session, tokens(ends[-1].get("usage")))
 
 
 def tools_of_claude(server: Server) -> Sequence[str]:
@@ -132,7 +77,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         read=read_claude,
         no_session=("No conversation found",),
         not_signed_in=("Not logged in", "Failed to authenticate", "Invalid API key", "OAuth token has expired"),
-        limit_reached=("usage limit", "limit reached", "(429)", "Credit balance is too low"),
+        limit_reached=("usage limit", "hour limit", "weekly limit", "(429)", "Credit balance is too low"),
         tools=tools_of_claude,
     ),
     "codex": Profile(
@@ -141,8 +86,9 @@ PROFILES: Final[Mapping[str, Profile]] = {
         chooses_session=True,
         read=read_codex,
         no_session=("no rollout found",),
-        not_signed_in=("401 Unauthorized", "Not logged in", "codex login"),
-        limit_reached=("usage limit", "429 Too Many Requests", "Quota exceeded"),
+        not_signed_in=("401 Unauthorized", "Not logged in", "codex login", "sign in again"),
+        limit_reached=("usage limit", "429 Too Many Requests", "Quota exceeded", "out of credits", "spend cap"),
+        unreachable=("experiencing high demand", "is at capacity", "error sending request"),
         tools=tools_of_codex,
     ),
     "grok": Profile(
@@ -154,7 +100,8 @@ PROFILES: Final[Mapping[str, Profile]] = {
         read=read_grok,
         no_session=("session restore", "not found locally"),
         not_signed_in=("Not signed in", "Unauthorized (401)"),
-        limit_reached=("usage limit", "rate limit", "Too Many Requests", "(429)"),
+        limit_reached=("usage limit", "rate limit", "Too Many Requests", "(429)", "out of credits", "spending limit"),
+        unreachable=("error sending request",),
         tools=lambda _: ("--allow", "MCPTool(recovery__*)"),
         setup="grok mcp add recovery -- recovery mcp",
     ),

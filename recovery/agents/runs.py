@@ -12,22 +12,26 @@ import json
 import os
 import platform
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final
 
 from recovery import handlers
 from recovery.agents import supervisor
+from recovery.agents.worker_faults import sparing_the_task
 from recovery.errors import Fenced, RecoveryError
-from recovery.handlers import Failed
+from recovery.handlers import Failed, Postponed
 from recovery.model.messages import Claim
 from recovery.queue import Queue
-from recovery.storage.settings import data_folder
+from recovery.storage.settings import data_folder, make_data_folder
 
 LOOK_SECONDS: Final = 0.05
 ENDING_SECONDS: Final = 30.0
@@ -40,6 +44,9 @@ REFUSED: Final = "refused-"
 """How the names of files begin that say which tasks were not stored."""
 KEPT_SECONDS: Final = 604_800.0
 """How long the folder of a run is kept."""
+SWEEP_SECONDS: Final = 3_600.0
+SIGNAL_SECONDS: Final = 2.0
+"""How much later than its program a worker may learn of a signal that was sent to both."""
 ERROR_CHARACTERS: Final = 1_500
 """How much of the end of standard error is stored with a failed attempt."""
 
@@ -48,14 +55,17 @@ class Runs:
     """Starts programs for claimed tasks, and finds those of earlier attempts."""
 
     def __init__(self, queue: Queue) -> None:
+        """Raises Misconfigured if this user has no folder for runs."""
+        make_data_folder(runs_folder().name)
         self._queue = queue
+        self._sweep_at = 0.0
 
     def earlier(self, claim: Claim) -> Path | None:
         """Return the folder of the program that an earlier attempt started, if this user did so on this machine."""
-        left = claim.checkpoint.get("run") if isinstance(claim.checkpoint, dict) else None
-        if left is None:
+        left = checkpoint_of(claim).get("run")
+        if not isinstance(left, dict) or not {"folder", "machine", "has_ended"} <= left.keys():
             return None
-        folder = Path(left["folder"])
+        folder = Path(str(left["folder"]))
         # Any worker of this queue can write a checkpoint, and name any folder in it.
         is_own = folder.parent == runs_folder()
         if is_own and left["machine"] == platform.node() and folder.exists():
@@ -84,43 +94,57 @@ class Runs:
 
         `run` has what `supervisor` needs besides.
         """
-        remove_old_runs()
-        runs = runs_folder()
-        runs.mkdir(mode=0o700, parents=True, exist_ok=True)
-        folder = Path(tempfile.mkdtemp(prefix=run_prefix(claim), dir=runs))
-        run |= {
-            "command": list(command(folder)),
-            "silence_seconds": SILENCE_LEASES * self._queue.settings.lease_seconds,
-        }
-        (folder / "run.json").write_text(json.dumps(run))
-        (folder / "input").write_text(given)
-        (folder / "alive").touch()
-        write_claim(folder, claim)
-        self._note(claim, folder, has_ended=False)
-        with (folder / "supervisor.log").open("wb") as log:
-            subprocess.Popen(
-                [sys.executable, supervisor.__file__, str(folder)],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        wait_until(lambda: is_locked(folder) or (folder / "end.json").exists(), ENDING_SECONDS)
+        with sparing_the_task(began=False):
+            if time.monotonic() >= self._sweep_at:
+                self._sweep_at = time.monotonic() + SWEEP_SECONDS
+                remove_old_runs()
+            folder = Path(tempfile.mkdtemp(prefix=run_prefix(claim), dir=make_data_folder(runs_folder().name)))
+        try:
+            with sparing_the_task(began=False):
+                silence_seconds = SILENCE_LEASES * self._queue.settings.lease_seconds
+                run |= {"command": list(command(folder)), "silence_seconds": silence_seconds}
+                (folder / "run.json").write_text(json.dumps(run))
+                (folder / "input").write_bytes(given.encode())
+                (folder / "alive").touch()
+                write_claim(folder, claim)
+                self._note(claim, folder, has_ended=False)
+                process = _start_supervisor(folder)
+            wait_until(lambda: is_locked(folder) or process.returncode is not None, ENDING_SECONDS)
+            if process.returncode is not None and not (folder / "lock").exists():
+                raise Postponed(f"The program cannot be started. See {folder / 'supervisor.log'}.", began=False)
+        except BaseException:
+            self._stop(claim, folder)
+            raise
         return folder
 
     def wait(self, claim: Claim, folder: Path) -> None:
-        """Wait until none of the program's processes lives. If the handler is interrupted, end them."""
-        (folder / "fence").write_text(str(claim.fence))
+        """Wait until none of the program's processes lives. If the handler is interrupted, end them.
+
+        Raises Postponed if the program could not be started.
+        """
+        fence = str(claim.fence)  # Resuming the claim changes it in place.
         try:
+            (folder / "fence").write_text(fence)
             self._wait(claim, folder)
         except BaseException:
-            if (folder / "fence").read_text() == str(claim.fence):  # Otherwise a later attempt has taken it over.
-                (folder / "stop").touch()
-                wait_until(lambda: not is_locked(folder), ENDING_SECONDS)
-                supervisor.end_all(str(folder), -1, with_children=False)
-                self._note(claim, folder, has_ended=True)
+            if read_stream(folder / "fence") in ("", fence):  # Otherwise a later attempt has taken it over.
+                self._stop(claim, folder)
             raise
         self._note(claim, folder, has_ended=True)
+        end = read_end(folder)
+        if end.get("cannot_start"):
+            raise Postponed(f"The program cannot be started: {end['why']}.", began=False)
+        if end.get("was_signalled"):
+            wait_until(handlers.should_stop, SIGNAL_SECONDS)
+
+    def _stop(self, claim: Claim, folder: Path) -> None:
+        with suppress(OSError):  # With a full disk, its processes are still ended below.
+            (folder / "stop").touch()
+            wait_until(lambda: not is_locked(folder), ENDING_SECONDS)
+        supervisor.end_all(str(folder), -1, with_children=False)
+        (folder / "mcp.json").unlink(missing_ok=True)
+        if (folder / "claim.json").exists():
+            self._note(claim, folder, has_ended=True)
 
     def _wait(self, claim: Claim, folder: Path) -> None:
         """Wait until the program has ended. Its supervisor sees that this worker lives, also during an outage."""
@@ -133,23 +157,53 @@ class Runs:
             if not is_locked(folder) and not (folder / "end.json").exists():
                 supervisor.end_all(str(folder), -1, with_children=False)
                 raise Failed("the program was killed", tail(folder / "errors"))
+            handlers.raise_if_interrupted()
             time.sleep(LOOK_SECONDS)
 
     def _note(self, claim: Claim, folder: Path, *, has_ended: bool) -> None:
         """Tell later attempts where the program runs, or that none of its processes lives."""
-        checkpoint = claim.checkpoint if isinstance(claim.checkpoint, dict) else {}
         run = {"machine": platform.node(), "folder": str(folder), "has_ended": has_ended}
-        current = latest(claim)
+        if has_ended:
+            with suppress(RecoveryError):  # A later attempt waits for no reason, and no more.
+                self._queue.checkpoint(latest(claim), checkpoint_of(claim) | {"run": run})
+        else:
+            self.remember(claim, run=run)
+
+    def remember(self, claim: Claim, **entries: Any) -> Claim:
+        """Add entries to the checkpoint, and return the claim with them."""
+        checkpoint, current = checkpoint_of(claim) | entries, latest(claim)
         try:
-            self._queue.checkpoint(current, checkpoint | {"run": run})
-        except RecoveryError as error:
-            if has_ended:
-                return  # A later attempt waits for no reason, and no more.
-            if not isinstance(error, Fenced):
-                raise
+            self._queue.checkpoint(current, checkpoint)
+        except Fenced:
             # If the computer has slept, the worker resumes the claim at this moment.
             wait_until(lambda: latest(claim) is not current, RESUMING_SECONDS)
-            self._queue.checkpoint(latest(claim), checkpoint | {"run": run})
+            self._queue.checkpoint(latest(claim), checkpoint)
+        return replace(claim, checkpoint=checkpoint)
+
+
+def _start_supervisor(folder: Path) -> subprocess.Popen[bytes]:
+    """It inherits blocked signals, so that none ends it before it has set its handlers."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.SIGNALS)
+    try:
+        with (folder / "supervisor.log").open("wb") as log:
+            command = [sys.executable, "-S", supervisor.__file__, str(folder)]
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+        threading.Thread(target=process.wait, name="recovery-reap", daemon=True).start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    return process
+
+
+def checkpoint_of(claim: Claim) -> dict[str, Any]:
+    """Return what earlier attempts have noted, also those at a task that this one retries."""
+    return claim.checkpoint if isinstance(claim.checkpoint, dict) else {}
+
+
+def read_stream(file: Path) -> str:
+    """Return what a program has written, with its line endings as they are, whatever the locale."""
+    return file.read_bytes().decode(errors="replace") if file.exists() else ""
 
 
 def runs_folder() -> Path:
@@ -189,7 +243,7 @@ def is_locked(folder: Path) -> bool:
     """Whether the supervisor of a run lives."""
     try:
         with (folder / "lock").open("r") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except FileNotFoundError:
         return False
     except BlockingIOError:
@@ -198,9 +252,10 @@ def is_locked(folder: Path) -> bool:
 
 
 def wait_until(condition: Callable[[], bool], seconds: float) -> None:
-    """Wait until something is true, but not longer than this."""
+    """Wait until something is true, but not longer than this. Raises Stopped if the handler must end."""
     until = time.monotonic() + seconds
     while not condition() and time.monotonic() < until:
+        handlers.raise_if_interrupted()
         time.sleep(LOOK_SECONDS)
 
 
@@ -219,5 +274,6 @@ def remove_old_runs() -> None:
     """Remove the folders of runs that ended long ago."""
     runs = runs_folder()
     for folder in runs.iterdir() if runs.exists() else ():
-        if time.time() - folder.stat().st_mtime > KEPT_SECONDS and not is_locked(folder):
-            shutil.rmtree(folder, ignore_errors=True)
+        with suppress(OSError):  # Another worker has just removed it.
+            if time.time() - folder.stat().st_mtime > KEPT_SECONDS and not is_locked(folder):
+                shutil.rmtree(folder, ignore_errors=True)

@@ -4,7 +4,7 @@ It is a process of its own, so that somebody looks after the program when its wo
 standard library. The folder has these files:
 
 - `run.json`: what to do, written by the worker
-- `input`, `output`, `errors`: the standard streams of the program
+- `input`, `output`, `errors`: the standard streams of the program; of a long `errors`, only the end is kept
 - `lock`: locked for as long as this process lives
 - `alive`: touched by the worker while it lives; if that stops, and no other worker takes over, the program ends
 - `stop`: created by the worker if the program must end
@@ -21,14 +21,18 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 LOOK_SECONDS = 0.05
 POLITE_SECONDS = 1.0
 """How long processes may take to end after SIGTERM."""
+LOG_BYTES = 1024 * 1024
+"""At least this much of the end of standard error is kept, and at most twice as much."""
+SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SUBREAPER = 36
 """PR_SET_CHILD_SUBREAPER of Linux: orphans below this process become its children."""
 MARK = "RECOVERY_RUN"
@@ -41,24 +45,48 @@ def main(folder: Path) -> None:
     fcntl.flock(lock, fcntl.LOCK_EX)
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(SUBREAPER, 1, 0, 0, 0)
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signals: list[int] = []
+    for number in SIGNALS:  # Unlike SIG_IGN, a handler is not passed on to the program.
+        signal.signal(number, lambda received, _: signals.append(received))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
     run = json.loads((folder / "run.json").read_text())
-    code, why = None, wait_for_place(folder, run)
+    program = code = None
+    cannot_start = False
     try:
+        why = reason_to_end(folder, run) or wait_for_place(folder, run)
         program = None if why else start(folder, run)
     except OSError as error:
-        program = None
-        why = f"the program cannot be started: {error.strerror}"
+        why, cannot_start = error.strerror, True
     if program is not None:
-        while (code := program.poll()) is None and (why := reason_to_end(folder, run)) is None:
-            time.sleep(LOOK_SECONDS)
-        end_all(str(folder), program.pid, with_children=True)
-        code = program.wait() if code is None else code
+        code, why = supervise(program, folder, run)
     (folder / "mcp.json").unlink(missing_ok=True)
-    text = json.dumps({"code": code, "why": why})
+    was_signalled = bool(signals) or any(code in (-number, 128 + number) for number in SIGNALS)
+    text = json.dumps({"code": code, "why": why, "cannot_start": cannot_start, "was_signalled": was_signalled})
     (folder / "end.part").write_text(text)
     (folder / "end.part").rename(folder / "end.json")
+
+
+def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any]) -> tuple[int, str | None]:
+    """Wait until no process of the program lives. Return its exit code, and the reason if it was made to end."""
+    log = threading.Thread(target=keep_end, args=[program.stderr, folder / "errors"], daemon=True)
+    log.start()
+    why = None
+    while program.poll() is None and (why := reason_to_end(folder, run)) is None:
+        time.sleep(LOOK_SECONDS)
+    end_all(str(folder), program.pid, with_children=True)
+    log.join(POLITE_SECONDS)
+    return program.wait(), why
+
+
+def keep_end(stream: IO[bytes], file: Path) -> None:
+    """Copy a stream to a file, and drop its beginning whenever the file has grown too long."""
+    while chunk := os.read(stream.fileno(), LOG_BYTES):
+        with suppress(OSError), file.open("a+b") as log:  # Even with a full disk, the program must not block.
+            if log.tell() + len(chunk) > 2 * LOG_BYTES:
+                log.seek(-LOG_BYTES, os.SEEK_END)
+                chunk = log.read() + chunk
+                log.truncate(0)
+            log.write(chunk)
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
@@ -79,28 +107,18 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start the program in a session of its own."""
-    with (
-        (folder / "input").open("rb") as given,
-        (folder / "output").open("wb") as out,
-        (folder / "errors").open("wb") as err,
-    ):
+    inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
+    with (folder / "input").open("rb") as given, (folder / "output").open("wb") as out:
         return subprocess.Popen(
             run["command"],
             cwd=run["cwd"],
-            env={**os.environ, **run["environment"], MARK: str(folder)},
+            env={**inherited, **run["environment"], MARK: str(folder)},
             stdin=given,
             stdout=out,
-            stderr=err,
+            stderr=subprocess.PIPE,
             start_new_session=True,
             restore_signals=True,
-            preexec_fn=default_signals,
         )
-
-
-def default_signals() -> None:
-    """Let the program receive the signals that this process ignores."""
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
@@ -109,10 +127,8 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
         return "it was stopped"
     if seconds_without_worker(folder, run) > run["silence_seconds"]:
         return "its worker has died, and no other has taken over"
-    for name in ("output", "errors"):
-        size = (folder / name).stat().st_size if (folder / name).exists() else 0
-        if size > run["bytes_max"]:
-            return f"it has written more than {run['bytes_max']} bytes to its standard {name.removesuffix('s')}"
+    if (folder / "output").exists() and (folder / "output").stat().st_size > run["bytes_max"]:
+        return f"it has written more than {run['bytes_max']} bytes to its standard output"
     return None
 
 
@@ -140,7 +156,8 @@ def end_all(mark: str, group: int, *, with_children: bool) -> None:
             with suppress(OSError):
                 os.kill(process_id, number)
         with suppress(ChildProcessError):
-            while os.waitpid(-1, os.WNOHANG)[0]:
+            # In a worker, this would take the exit codes of other tasks' processes.
+            while with_children and os.waitpid(-1, os.WNOHANG)[0]:
                 pass
         time.sleep(LOOK_SECONDS)
 
@@ -152,13 +169,13 @@ def living(mark: str, group: int, *, with_children: bool) -> list[int]:
             os.killpg(group, 0)
         except OSError:
             return []
-        return [-group]
+        return [-group] if group > 0 else []
     parents, found = {}, set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(OSError):
-                state, parent, its_group = (entry / "stat").read_text().rpartition(")")[2].split()[:3]
-                if state != "Z":
+                state, parent, its_group = (entry / "stat").read_bytes().rpartition(b")")[2].split()[:3]
+                if state != b"Z":
                     parents[int(entry.name)] = int(parent)
                     if int(its_group) == group or f"{MARK}={mark}".encode() in (entry / "environ").read_bytes().split(
                         b"\0"

@@ -24,6 +24,7 @@ from recovery.cli.options import (
     opened,
 )
 from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
+from recovery.cli.wait import agent_remarks
 from recovery.model.filters import TaskFilter
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
 from recovery.model.suggestions import for_this_database
@@ -116,6 +117,8 @@ def show(
         print(json.dumps(asdict(stories[0]) | ({"latest_retry": asdict(stories[1])} if retry else {})))
         return
     print("\n\n".join(wrapped(str(story)) for story in stories))
+    for remark in agent_remarks(stories[-1].task):
+        print(remark)
     if retry:
         print(f"\nNow: {retry.task.state}, as task {retry.task_id[:ID_CHARACTERS]}.")
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Annotated, Final
 
@@ -50,12 +51,21 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
     elif task.state == DONE:
         # In a pipe or a file, the result is data, and stays exactly as it is.
         print(harmless(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
-        if isinstance(task.result, dict) and isinstance(task.result.get("branch"), str):
-            print(f"Branch: {one_line(task.result['branch'])}", file=sys.stderr, flush=True)
+        for remark in agent_remarks(task):
+            print(remark, file=sys.stderr, flush=True)
     else:
         command = suggested("show", task.task_id[:ID_CHARACTERS])
         print(f"Error: The task is {task.state}: {one_line(task.reason)}. See: {command}", file=sys.stderr)
     return int(task.state != DONE)
+
+
+def agent_remarks(task: Task) -> Iterator[str]:
+    """Yield what a person must know beside an agent's answer."""
+    result = task.result if isinstance(task.result, dict) else {}
+    if isinstance(result.get("branch"), str):
+        yield f"Branch: {one_line(result['branch'])}"
+    if isinstance(tools := result.get("denied_tools"), list) and tools:
+        yield f"Denied tools: {one_line(', '.join(map(str, tools)))}. The work may be incomplete."
 
 
 def result_text(task: Task) -> str:

@@ -30,9 +30,9 @@ def test_an_agent_answers(agent, tmp_path):
 def test_an_agent_that_cannot_work_now(agent, order, words):
     """The task costs no attempt, and the worker says why it pauses."""
     task, ran = agent(order)
-    assert (task.state, task.attempts, task.last_error) == ("pending", 0, "released")
+    assert (task.state, task.attempts, words in task.last_error) == ("pending", 0, True)
     assert words in ran.err
-    assert "This worker pauses for 60 s" in ran.err
+    assert "This worker pauses 'default' for 60 s" in ran.err
 
 
 @on_sqlite
@@ -111,7 +111,7 @@ def git(folder, *arguments):
 
 
 @on_sqlite
-def test_a_worktree_for_each_task(agent, tmp_path):
+def test_a_worktree_for_each_task(command, agent, tmp_path):
     """What the agent leaves is committed on a branch of its own, without the hooks of the repository."""
     repository = tmp_path / "repository"
     repository.mkdir()
@@ -125,6 +125,7 @@ def test_a_worktree_for_each_task(agent, tmp_path):
     assert (task.result["branch"], task.result["commit"]) == (branch, git(repository, "rev-parse", branch).strip())
     assert git(repository, "show", f"{branch}:new.txt") == "by the agent"
     assert git(repository, "worktree", "list").count("\n") == 1
+    assert f"Branch: {branch}" in command.run("show", task.task_id).out
     assert not (tmp_path / "hook").exists()
     task, _ = agent("read", "--worktree", repository)
     assert "branch" not in task.result

@@ -94,7 +94,7 @@ def test_a_retry_runs_the_program_again(command, program):
     """Its old output does not count, although it had ended well."""
     (task_id,) = command.send(line("a"))
     arguments = program("cat answer", "--once")
-    (command.folder / "answer").write_text("NaN")
+    (command.folder / "answer").write_text("[NaN]")
     assert command.run(*arguments).out.startswith("failed")
     (command.folder / "answer").write_text("5")
     command.run("retry", "a")
@@ -192,8 +192,9 @@ def test_a_program_without_a_worker_ends(command, program, tmp_path):
 
 @on_sqlite
 def test_a_program_that_cannot_be_started(command, program):
-    """The reason says why."""
+    """The worker says why, and claims nothing."""
     (task_id,) = command.send(line("a"))
     program("exit 0")
-    command.run("work", "--once", "--", "./nowhere")
-    assert "cannot be started: No such file" in stored(command, task_id).last_error
+    ran = command.run("work", "--", "./nowhere")
+    assert (ran.code != 0, "./nowhere does not exist" in ran.err) == (True, True)
+    assert stored(command, task_id).fence == 0

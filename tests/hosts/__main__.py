@@ -70,6 +70,8 @@ name = "local"
 base_url = "{url}/v1"
 wire_api = "responses"
 env_key = "DUMMY_KEY"
+request_max_retries = 0
+stream_max_retries = 0
 """
 GROK = """[cli]
 auto_update = false
@@ -117,6 +119,8 @@ class Trial:
             "ANTHROPIC_API_KEY": "made-up",
             "ANTHROPIC_BASE_URL": url,
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+            "CLAUDE_CODE_MAX_RETRIES": "0",
+            "GROK_MAX_RETRIES": "0",
             "GROK_DISABLE_AUTOUPDATER": "1",
         }
         self.recovery("migrate")
@@ -186,6 +190,17 @@ class Trial:
         queues = [task["queue"] for task in chain[1:]]
         return "yes" if queues == ["review"] else f"NO: sent to {queues}"
 
+    def spares_the_task(self) -> str:
+        """Whether an account or a model that fails costs no attempt, while a bad request costs one."""
+        for status in (400, 401, 402, 403, 500):
+            task_id = self.send({"status": status, "say": "no"})
+            self.recovery(*self.worker("--once"))
+            task = self.task(task_id)
+            self.recovery("cancel", task_id)
+            if (task["fence"], task["attempts"]) != (1, int(status == 400)):
+                return f"NO: {task['attempts']} attempts after HTTP {status}"
+        return "yes"
+
     def survives(self, rounds: int, *, with_agent: bool) -> str:
         """Kill the worker, and perhaps the agent, at any moment. The effect happens once, and nothing is left."""
         broken = []
@@ -214,13 +229,13 @@ class Trial:
 def tried(name: str, binary: Path | None, url: str, rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if binary is None:
-        return name, f"could not be installed ({HOSTS[name].package})", "", "", ""
+        return name, f"could not be installed ({HOSTS[name].package})", "", "", "", ""
     version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False).stdout
     number = re.search(r"\d+\.\d+\.\d+", version)
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     trial = Trial(name, binary, url, folder)
     killed = [trial.survives(rounds, with_agent=with_agent) for with_agent in (False, True)]
-    row = (f"{name} {number[0] if number else ''}", trial.answers(), trial.hands_on(), *killed)
+    row = (f"{name} {number[0] if number else ''}", trial.answers(), trial.hands_on(), trial.spares_the_task(), *killed)
     shutil.rmtree(folder, ignore_errors=True)
     return row
 
@@ -233,10 +248,10 @@ def main() -> int:
     options = parser.parse_args()
     url = model.start()
     binaries = {name: install(HOSTS[name]) for name in options.names}
-    header = ("", "answers", "hands on work", "worker killed", "worker and agent killed")
+    header = ("", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
     with ThreadPoolExecutor() as pool:  # They mostly wait.
         rows = list(pool.map(lambda name: tried(name, binaries[name], url, options.rounds), options.names))
-    text = "\n".join(f"| {' | '.join(row)} |" for row in [header, ("---",) * 5, *rows])
+    text = "\n".join(f"| {' | '.join(row)} |" for row in [header, ("---",) * len(header), *rows])
     print(text, flush=True)  # noqa: T201 - the table is what this is for
     return int("NO: " in text)
 

@@ -4,6 +4,8 @@ The prompt has a list of steps after the word SCRIPT. The number of tool results
 
     SCRIPT [{"call": "Bash", "args": {"command": "ls"}}, {"say": "done"}]
 
+A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error.
+
 It speaks what the three programs speak: the Responses API (codex, grok) and the Messages API (claude).
 """
 
@@ -101,6 +103,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers.get("content-length", 0))) or b"{}")
+        if "status" in (step := next_step(body)):
+            error = {"type": "error", "error": {"type": "api_error", "message": step["say"]}}
+            self._answer("application/json", json.dumps(error), step["status"])
+            return
         speak = messages if "/messages" in self.path else responses
         events = [{**event, "sequence_number": number} for number, event in enumerate(speak(next_step(body)))]
         if body.get("stream"):
@@ -118,9 +124,9 @@ class Handler(BaseHTTPRequestHandler):
         model = {"id": "scripted", "object": "model", "created": 0, "owned_by": "nobody"}
         self._answer("application/json", json.dumps({"object": "list", "data": [model]}))
 
-    def _answer(self, kind: str, text: str) -> None:
+    def _answer(self, kind: str, text: str, status: int = 200) -> None:
         data = text.encode()
-        self.send_response(200)
+        self.send_response(status)
         self.send_header("content-type", kind)
         self.send_header("content-length", str(len(data)))
         self.end_headers()

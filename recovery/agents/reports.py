@@ -1,0 +1,138 @@
+"""Read the events that coding agents print. Their form changes between versions, so no field is taken on trust."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+Event = dict[str, Any]
+SESSION: Final = re.compile(r"\w[\w.:-]{0,199}", re.ASCII)
+"""A session id goes into a command line."""
+HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(status) ([45][0-9][0-9])\b")
+NUMBER_MAX: Final = 2**50
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What an agent has reported. `answer` is None unless its turn has ended well.
+
+    `status` and `error_code` are those of the request to the model that failed. `began` is False only if the events
+    show that the agent has done nothing.
+    """
+
+    answer: str | None
+    session: str | None
+    tokens: int | None = None
+    cost_usd: float | None = None
+    error: str = ""
+    status: int | None = None
+    error_code: str = ""
+    resets_at: float | None = None
+    began: bool = True
+    denied_tools: tuple[str, ...] = ()
+    lacks_our_tools: bool = False
+
+
+def events(text: str) -> list[Event]:
+    """Return the events of an agent's output. Other lines are left out."""
+    log = []
+    for line in text.split("\n"):  # `splitlines` also splits at characters that JSON allows inside a string.
+        if line.startswith("{"):
+            with suppress(ValueError, RecursionError):  # It was killed while it wrote its last line.
+                log.append(json.loads(line, strict=False))
+    return log
+
+
+def read_claude(log: Sequence[Event]) -> Report:
+    """The last `result` counts. Either `is_error` or the subtype may say that it has failed."""
+    end = _last(log, "result")
+    is_done = bool(end) and not end.get("is_error") and not _text(end.get("subtype")).startswith("error")
+    limit = _object(_last(log, "rate_limit_event").get("rate_limit_info"))
+    start = next((event for event in _of_type(log, "system") if event.get("subtype") == "init"), {})
+    servers = [(server.get("name"), server.get("status")) for server in map(_object, _list(start.get("mcp_servers")))]
+    denials = [denial for event in _of_type(log, "result") for denial in _list(event.get("permission_denials"))]
+    return Report(
+        _text(end.get("result")) if is_done else None,
+        _session(log, "session_id"),
+        tokens(end.get("usage")),
+        _number(end.get("total_cost_usd")),
+        error="" if is_done else last_error(log),
+        status=int(_number(end.get("api_error_status")) or 0) or None,
+        error_code=_text(end.get("api_error")),
+        resets_at=_number(limit.get("resetsAt")) if limit.get("status") == "rejected" else None,
+        began=not end
+        or any(not (event.get("error") or event.get("api_error")) for event in _of_type(log, "assistant", "user")),
+        denied_tools=tuple(sorted({_text(_object(denial).get("tool_name")) for denial in denials} - {""})),
+        lacks_our_tools=("recovery", "failed") in servers,
+    )
+
+
+def read_codex(log: Sequence[Event]) -> Report:
+    """The answer is in one event, the end of the turn in another."""
+    end, session = _last(log, "turn.completed", "turn.failed"), _session(log, "thread_id")
+    if end.get("type") != "turn.completed":
+        began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
+        return _failed(log, session, began=began)
+    items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]
+    return Report(_text(_last(items, "agent_message").get("text")), session, tokens(end.get("usage")))
+
+
+def read_grok(log: Sequence[Event]) -> Report:
+    """The text comes in pieces. Any other stop reason than EndTurn is no good end."""
+    end, session = _last(log, "end"), _session(log, "sessionId")
+    if end.get("stopReason") != "EndTurn":
+        return _failed(log, session, began=True)  # Its events do not show the commands that it runs.
+    answer = "".join(_text(event.get("data")) for event in _of_type(log, "text"))
+    return Report(answer, session, tokens(end.get("usage")))
+
+
+def last_error(log: Sequence[Event]) -> str:
+    """Return the last error that an agent has reported."""
+    event = _last(log, "error", "result", "turn.failed")
+    texts = (event.get("message"), event.get("result"), _object(event.get("error")).get("message"))
+    return "\n".join(filter(None, map(_text, (*texts, *_list(event.get("errors"))))))
+
+
+def tokens(usage: Mapping[str, Any] | None) -> int | None:
+    """Return how many tokens went in and out."""
+    counts = _object(usage)
+    return sum(int(_number(counts.get(name)) or 0) for name in ("input_tokens", "output_tokens")) if counts else None
+
+
+def _failed(log: Sequence[Event], session: str | None, *, began: bool) -> Report:
+    error, stop_reason = last_error(log), _text(_last(log, "end").get("stopReason"))
+    status = int(match[1]) if (match := HTTP_STATUS.search(error)) else None
+    return Report(None, session, error=error or stop_reason, status=status, error_code=stop_reason, began=began)
+
+
+def _session(log: Sequence[Event], name: str) -> str | None:
+    return next(filter(SESSION.fullmatch, (_text(event.get(name)) for event in log)), None)
+
+
+def _of_type(log: Sequence[Event], *types: str) -> list[Event]:
+    return [event for event in log if event.get("type") in types]
+
+
+def _last(log: Sequence[Event], *types: str) -> Event:
+    return ({}, *_of_type(log, *types))[-1]
+
+
+def _object(value: object) -> Event:
+    return value if isinstance(value, dict) else {}
+
+
+def _list(value: object) -> list[object]:
+    return value if isinstance(value, list) else []
+
+
+def _text(value: object) -> str:
+    """Half of a surrogate pair, which is left when JavaScript cuts a string, could not be stored."""
+    return re.sub("[\ud800-\udfff]", "\ufffd", value) if isinstance(value, str) else ""
+
+
+def _number(value: object) -> float | None:
+    return value if isinstance(value, int | float) and 0 <= value <= NUMBER_MAX else None

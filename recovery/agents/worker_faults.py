@@ -1,0 +1,77 @@
+"""What is wrong with a worker must cost no task an attempt: find it at the start, or else release the task."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from recovery import handlers
+from recovery.errors import Misconfigured
+from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
+
+HEAD_BYTES: Final = 256
+INTERPRETER: Final = re.compile(r"#![ \t]*([^ \t\n\0]+)[ \t]*([^ \t\n\0]*)")
+
+
+@contextmanager
+def sparing_the_task(*, began: bool) -> Iterator[None]:
+    """Turn errors that are no fault of the task into its release. `began` says whether its program may have run."""
+    try:
+        yield
+    except NO_ANSWER as error:
+        raise handlers.Postponed(str(error), seconds=PAUSE_SECONDS, began=began) from error
+    except Misconfigured as error:
+        raise handlers.Postponed(str(error), began=began) from error
+    except OSError as error:
+        place = f" ({error.filename})" if error.filename else ""
+        raise handlers.Postponed(f"The worker cannot run programs: {error.strerror}{place}.", began=began) from error
+    except handlers.Failed as error:
+        if error.retryable and handlers.should_stop():  # A program may answer SIGTERM with any exit code.
+            handlers.raise_if_interrupted()
+            raise handlers.Stopped from error
+        raise
+
+
+def check_program(name: str, cwd: Path, search_path: str | None = None) -> None:
+    """Raise Misconfigured if a program could not be started in this folder. It is not run."""
+    if not cwd.is_dir():
+        raise Misconfigured(f"The folder {cwd} does not exist. Create it, or name another one.")
+    file = _find(name, cwd, search_path)
+    if file is not None:
+        reason = _script_fault(file, cwd, search_path)
+    elif not os.path.isfile(cwd / name):  # noqa: PTH113 - Path raises for a name that is too long
+        reason = "is not installed, or not in PATH." if os.sep not in name else "does not exist, or is not a file."
+    else:
+        reason = "is not executable. Use chmod +x." if os.sep in name else "is not in PATH. Write ./ before its name."
+    if reason is not None:
+        raise Misconfigured(f"The program {name} {reason}")
+
+
+def _find(name: str, cwd: Path, search_path: str | None) -> str | None:
+    folders = os.get_exec_path(None if search_path is None else {"PATH": search_path})
+    files = [cwd / name] if os.sep in name else [cwd / folder / name for folder in folders]
+    return next(filter(None, (shutil.which(str(file)) for file in files)), None)
+
+
+def _script_fault(file: str, cwd: Path, search_path: str | None) -> str | None:
+    try:
+        with Path(file).open("rb") as stream:
+            head = os.fsdecode(stream.read(HEAD_BYTES))
+    except OSError:  # A binary can be executable without being readable.
+        return None
+    match = INTERPRETER.match(head)
+    if match is None:
+        return None if "\0" in head else "must begin with a line that names its interpreter, such as #!/bin/sh"
+    interpreter, argument = match.groups()
+    if Path(interpreter).name == "env" and argument and not argument.startswith("-") and "=" not in argument:
+        interpreter = argument
+    if _find(interpreter, cwd, search_path) is not None:
+        return None
+    if interpreter.endswith("\r"):
+        return "has Windows line endings (CRLF). Convert them to LF."
+    return f"needs the interpreter {interpreter!r}, which is not installed."
