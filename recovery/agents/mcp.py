@@ -208,8 +208,10 @@ class Session:
         """Return what has become of a task that this principal has sent."""
         try:
             task = (await self._queue.explain(identity)).task
-        except NotFound:
-            task = None
+        except NotFound as error:  # Another sender's message id must not hide the task.
+            matches = [await self._queue.task(match) for match in error.matches]
+            own = [match for match in matches if match and match.sender == self._principal]
+            task = own[0] if len(own) == 1 else None
         if task is None or task.sender != self._principal:
             raise ValueError("You have sent no such task.")
         with suppress(TimeoutError):
