@@ -64,6 +64,7 @@ def is_current(name, thing):
     if name.startswith("_") or not (inspect.isclass(thing) or inspect.isfunction(thing)):
         return False
     is_deprecated = hasattr(thing, "__deprecated__") or thing.__module__.startswith("recovery.compat")
+    is_deprecated |= (thing.__doc__ or "").startswith("Deprecated")
     return thing.__module__.startswith("recovery") and not is_deprecated
 
 
