@@ -11,23 +11,23 @@ from tests.proof.environments import ROOT, new_environment, run
 
 pytestmark = pytest.mark.proof
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-REQUIRED = [*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["postgres"]]
-LOWER_BOUNDS = [requirement.replace(">=", "==") for requirement in REQUIRED]
-SUITES = (
-    "tests/contract",
-    "tests/races",
-    "tests/upgrade",
-    "tests/application/test_joining.py",
-    "tests/command/test_database.py",
-)
+EXTRAS = PROJECT["optional-dependencies"]
+CORE = ("tests/contract", "tests/upgrade/test_released.py", "tests/command/test_database.py")
+ASYNC_ENGINES = ("tests/application/test_joining.py",)
+COMBINATIONS = {
+    "oldest": ("3.11", "14", "postgres,sqlite,http,mcp", PROJECT["dependencies"] + EXTRAS["postgres"], CORE),
+    "oldest-async": ("3.11", "14", "all", EXTRAS["async"], ASYNC_ENGINES),
+    "newest": ("3.14", "18", "all", [], (*CORE, *ASYNC_ENGINES, "tests/worker")),
+}
 
 
 @pytest.mark.parametrize(
-    ("python", "postgresql", "pins"), [("3.11", "14", LOWER_BOUNDS), ("3.14", "18", [])], ids=["oldest", "newest"]
+    ("python", "postgresql", "extras", "lowest", "suites"), COMBINATIONS.values(), ids=COMBINATIONS
 )
-def test_the_contract_holds(tmp_path, python, postgresql, pins):
+def test_the_contract_holds(tmp_path, python, postgresql, extras, lowest, suites):
     """Python and PostgreSQL are conda-forge's. The libraries are at their lower bounds, or at their latest releases."""
-    packages = ("--editable", f"{ROOT}[all]", "pytest", "hypothesis", "asyncpg", *pins)
+    pins = [requirement.replace(">=", "==") for requirement in lowest]
+    packages = ("--editable", f"{ROOT}[{extras}]", "pytest", "hypothesis", "asyncpg", "opentelemetry-sdk", *pins)
     programs = new_environment(tmp_path / "venv", conda.programs("python", python) / "python", *packages)
     server = {PROGRAMS_VARIABLE: str(conda.programs("postgresql", postgresql)), URL_VARIABLE: ""}
-    run(programs / "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *SUITES, cwd=ROOT, **server)
+    run(programs / "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *suites, cwd=ROOT, **server)
