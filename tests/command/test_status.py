@@ -60,6 +60,8 @@ def test_doctor(command, backend):
     """It says nothing of a healthy database. What is wrong has a severity and a command, and an exit code."""
     command.send(*[line(f"m-{number}") for number in range(5)])
     command.work("ok")
+    with Queue.open(command.url) as queue:
+        queue.note_worker("for the other tasks")
     healthy = command.run("doctor")
     assert (healthy.code, healthy.out) == (0, "")
     engine = open_engine(command.url)

@@ -52,6 +52,8 @@ def check_rows(queue, release, told):
             expected["owner"] = old["last_owner"]
             if "reply_id" not in old:
                 expected |= {name: json.loads(old[name] or "null") for name in ("payload", "result")}
+            else:
+                del expected["max_attempts"]  # Now a setting of the dispatcher.
         assert {name: new[name] for name in expected} == expected
 
 
