@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import sys
@@ -135,8 +136,15 @@ def recovery(
     """A durable task queue on SQLite or PostgreSQL."""
 
 
+@cache
+def freeze_imports() -> None:
+    """Keep the garbage collector off all that is imported: it would walk that again and again, and at the exit."""
+    gc.freeze()
+
+
 def main() -> None:
     """Run a command. It exits with 1 if something was refused, and with 2 if a database or an option is unusable."""
+    freeze_imports()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # The caller has closed it.
             setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115 - open until the process ends

@@ -31,7 +31,7 @@ from recovery.model.messages import DEFAULT_QUEUE
 from recovery.model.validation import JSON_BYTES_MAX, checked_text
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
-BATCH_MESSAGES: Final = 1_000
+BATCH_MESSAGES: Final = 3_000
 """Few enough that workers do not wait long for SQLite's write lock."""
 REFUSALS: Final = (InvalidEnvelope, Unauthorized, PayloadCollision)
 ACK_FIELDS: Final = tuple(field.name for field in fields(Ack))

@@ -20,6 +20,8 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_key
 
 def canonical_json(value: object) -> str:
     """Return the canonical JSON of a value (clause 2.9). Its numbers must be finite."""
+    if type(value) is str:
+        return json.encoder.encode_basestring(value)  # What `encode` calls in the end.
     # `encode` takes ten times as long for a number.
     return repr(value) if type(value) in (int, float) else _ENCODER.encode(value)
 

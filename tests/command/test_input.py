@@ -86,9 +86,9 @@ def test_a_refusal_names_the_true_cause(command):
 
 
 def test_a_batch_keeps_exactly_the_messages_before_a_refusal(command):
-    lines = [line(f"m-{number}") for number in range(1100)]
-    lines[0], lines[1050] = '{"payload": {}}', line("m-7", payload={})
+    lines = [line(f"m-{number}") for number in range(3100)]
+    lines[0], lines[3050] = '{"payload": {}}', line("m-7", payload={})
     ran = command.run("send", "--as", "me", stdin="\n".join(lines))
-    assert (ran.code, len(ran.out.splitlines()), command.counts().received) == (1, 1050, 1050)
-    assert "Line 1051 was refused" in ran.err
+    assert (ran.code, len(ran.out.splitlines()), command.counts().received) == (1, 3050, 3050)
+    assert "Line 3051 was refused" in ran.err
     assert "would be stored twice" in ran.err
