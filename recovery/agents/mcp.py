@@ -207,7 +207,7 @@ class Session:
     async def result(self, identity: str, wait_seconds: int) -> dict[str, Any]:
         """Return what has become of a task that this principal has sent."""
         try:
-            task = (await self._queue.explain(identity)).task
+            task: Task | None = (await self._queue.explain(identity)).task
         except NotFound as error:  # Another sender's message id must not hide the task.
             matches = [await self._queue.task(match) for match in error.matches]
             own = [match for match in matches if match and match.sender == self._principal]
