@@ -28,6 +28,7 @@ def test_what_is_imported_is_installed_and_nothing_else():
     code = "\n".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))
     installed = packages_distributions()
     imported = set(re.findall(r"^ *(?:from|import) (\w+)", code, re.MULTILINE)) & installed.keys() - {"recovery"}
+    imported.discard("pytest")  # Only pytest itself loads the fixtures.
     packages = [{package.lower().replace("-", "_") for package in installed[name]} & required for name in imported]
     assert all(packages), imported
     assert set().union(*packages) | {"aiosqlite"} == required  # SQLAlchemy imports that driver.
