@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -11,7 +12,7 @@ from pathlib import Path
 
 from recovery import Misconfigured, RecoveryError
 
-from . import databases, peers, report
+from . import compat, databases, measure, peers, report
 from .databases import IMAGE, Database
 from .measure import Point, Sizes
 from .peers.queues import earlier_release
@@ -57,7 +58,13 @@ def parser(prog: str) -> argparse.ArgumentParser:
         description=f"Measure the queue on your own database. Your tables stay untouched.\n\nscenarios:\n{described}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    made.add_argument("scenarios", nargs="+", choices=SCENARIOS, metavar="SCENARIO", help="one or more of the above")
+    made.add_argument(
+        "scenarios",
+        nargs="+",
+        choices=[*SCENARIOS, *compat.FORMER_SCENARIOS],
+        metavar="SCENARIO",
+        help="one or more of the above",
+    )
     where = made.add_argument_group("databases", "Several can be measured in one run. Without any of them: --sqlite")
     where.add_argument("--url", help="your own database, sqlite:///FILE or postgresql://USER@HOST/DATABASE")
     where.add_argument("--sqlite", action="store_true", help="a temporary SQLite file")
@@ -71,11 +78,25 @@ def parser(prog: str) -> argparse.ArgumentParser:
         "--rows", type=_number, default=Sizes.rows, help="the most tasks of `growth` and `memory` (%(default)s)"
     )
     sizes.add_argument("--rounds", type=_number, default=1, help="repeat everything, and report medians (%(default)s)")
+    shape = made.add_argument_group("contention")
+    shape.add_argument("--batch", type=_numbers, default=Sizes.batches, help="tasks in each claim (1,100)")
+    shape.add_argument("--threads", type=_number, default=1, help="threads in each process (%(default)s)")
+    shape.add_argument("--seconds", type=_seconds, help="enough tasks for about so long, in place of --tasks")
+    shape.add_argument("--payload-bytes", type=int, default=0, metavar="BYTES", help="text to add to each payload")
     compared = made.add_argument_group("comparisons", "Other queues are installed from the package index on first use.")
     compared.add_argument("--only", type=_row_keys, default=(), metavar="ROW,…", help=f"some of: {', '.join(ROW_KEYS)}")
     compared.add_argument("--earlier", metavar="RELEASE", help="also measure this git revision or folder of recovery")
     made.add_argument("--out", type=Path, metavar="FOLDER", help="write reports here: Markdown, JSON and pictures")
+    made.add_argument("--json", action="store_true", help="print a JSON object for each result")
+    made.add_argument("--quiet", action="store_true", help="print no progress")
+    compat.add_former_options(made, _number)
     return made
+
+
+def _seconds(text: str) -> float:
+    if not text.replace(".", "", 1).isdecimal() or not 0 < float(text) <= 600:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a time above 0 and up to 600 seconds")
+    return float(text)
 
 
 def _row_keys(text: str) -> tuple[str, ...]:
@@ -100,12 +121,14 @@ def run(options: argparse.Namespace) -> None:
     """Measure every scenario on every database. The databases take turns, so that a slow minute hits all of them."""
     if "earlier" in options.only and not options.earlier:
         raise Misconfigured("--only earlier needs --earlier with a git revision or a folder.")
+    names, measure.is_quiet = compat.current_scenarios(options), options.quiet
     with contextlib.ExitStack() as stack:
         earlier = stack.enter_context(earlier_release(options.earlier)) if options.earlier else None
-        sizes = Sizes(options.processes, options.tasks, options.rows, options.only, earlier)
+        shape = (options.batch, options.threads, options.seconds, options.payload_bytes)
+        sizes = Sizes(options.processes, options.tasks, options.rows, options.only, earlier, *shape)
         chosen = open_databases(options, stack)
         conditions = report.conditions(chosen)
-        for name in options.scenarios:
+        for name in names:
             scenario = import_module(f".{name.replace('-', '_')}", __package__)
             points: list[Point] = []
             for _ in range(options.rounds):
@@ -115,7 +138,8 @@ def run(options: argparse.Namespace) -> None:
                 raise Misconfigured(f"--only leaves no row of {name} on these databases. Add `recovery` to it.")
             if options.out:
                 report.save(options.out, name, scenario, points, conditions)
-            print(report.page(name, scenario, points, conditions))
+            lines = (json.dumps({"scenario": name} | point) for point in measure.medians(points))
+            print("\n".join(lines) if options.json else report.page(name, scenario, points, conditions))
 
 
 def open_databases(options: argparse.Namespace, stack: contextlib.ExitStack) -> list[Database]:

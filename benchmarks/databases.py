@@ -9,7 +9,7 @@ import secrets
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import sqlalchemy as sa
@@ -180,8 +180,10 @@ def messages(count: int, name: str = "message") -> Iterator[Envelope]:
         yield Envelope(f"{name}-{number}", SENDER, {"number": number}, deadline)
 
 
-def store(queue: Queue, count: int, name: str = "message") -> set[str]:
+def store(queue: Queue, count: int, name: str = "message", *, padding_bytes: int = 0) -> set[str]:
     """Store new messages in large transactions, and return their task ids."""
     envelopes = list(messages(count, name))
+    if padding := "x" * padding_bytes:
+        envelopes = [replace(envelope, payload=envelope.payload | {"padding": padding}) for envelope in envelopes]
     batches = (envelopes[first : first + STORE_AT_ONCE] for first in range(0, count, STORE_AT_ONCE))
     return {ack.task_id for batch in batches for ack in queue.receive_all(batch, AUTH)}

@@ -15,6 +15,7 @@ Point = dict[str, Any]
 """One result. Text and whole numbers say what was measured, every float is a measured value."""
 
 _started = time.monotonic()
+is_quiet = False
 
 
 @dataclass(frozen=True)
@@ -34,11 +35,16 @@ class Sizes:
     rows: int = 100_000
     only: tuple[str, ...] = ()
     earlier: Release | None = None
+    batches: tuple[int, ...] = (1, 100)
+    threads: int = 1
+    seconds: float | None = None
+    payload_bytes: int = 0
 
 
 def say(text: str) -> None:
     """Print a line of progress with the seconds since the start."""
-    print(f"{time.monotonic() - _started:5.0f} s  {text}", file=sys.stderr, flush=True)
+    if not is_quiet:
+        print(f"{time.monotonic() - _started:5.0f} s  {text}", file=sys.stderr, flush=True)
 
 
 def percentile_ms(seconds: Iterable[float], percent: float) -> float:

@@ -7,7 +7,7 @@ import multiprocessing
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import repeat
 from threading import BrokenBarrierError
@@ -38,12 +38,13 @@ class Step:
     task_ids: tuple[str, ...]
 
 
-def run_workers(tables: Tables, processes: int, batch: int) -> list[list[Step]]:
-    """Work in so many processes until no task is left, and return the steps of each process."""
+def run_workers(tables: Tables, processes: int, batch: int, threads: int = 1) -> list[list[Step]]:
+    """Work in so many processes until no task is left, and return the steps of each thread."""
     context = multiprocessing.get_context("forkserver")
     barrier = context.Barrier(processes)
     with ProcessPoolExecutor(processes, context, initializer=_remember, initargs=(barrier,)) as pool:
-        return list(pool.map(_work, repeat(tables, processes), range(processes), repeat(batch)))
+        by_process = pool.map(_work, repeat(tables, processes), range(processes), repeat(batch), repeat(threads))
+        return [steps for by_thread in by_process for steps in by_thread]
 
 
 _barrier: Any = None
@@ -54,11 +55,14 @@ def _remember(barrier: Any) -> None:
     _barrier = barrier
 
 
-def _work(tables: Tables, number: int, batch: int) -> list[Step]:
+def _work(tables: Tables, number: int, batch: int, threads: int) -> list[list[Step]]:
     try:
         with tables.queue() as queue:
             _barrier.wait(START_SECONDS_MAX)
-            return list(drain(queue, f"worker-{number}", batch))
+            own, *others = (drain(queue, f"worker-{number}-{thread}", batch) for thread in range(threads))
+            with ThreadPoolExecutor(threads) as pool:
+                futures = [pool.submit(lambda steps: list(steps), steps) for steps in others]
+                return [list(own), *(future.result() for future in futures)]
     except BrokenBarrierError:  # another process failed, and reports why
         return []
     except BaseException:

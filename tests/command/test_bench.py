@@ -123,3 +123,14 @@ def test_the_real_worker_is_measured(empty_url, tmp_path):
     points = {name: json.loads((tmp_path / f"{name}.json").read_text())["points"] for name in rows}
     assert {name: len(points[name]) for name in rows} == rows
     assert all(1 <= point["connections"] <= 5 for point in points["footprint"])
+
+
+@pytest.mark.proof
+def test_the_options_of_905cba8(capsys):
+    """They shape the contention benchmark, and an old scenario runs its successors."""
+    options = "--processes 1 --threads 2 --batch 1,3 --seconds 0.1 --payload-bytes 500 --cycles 5 --seed 1"
+    assert main(["short", *options.split(), "--json", "--quiet"]) == 0
+    printed = capsys.readouterr()
+    points = [json.loads(text) for text in printed.out.splitlines()]
+    assert [(point["workers"], point["batch"]) for point in points[:2]] == [(2, 1), (2, 3)]
+    assert (points[-1]["scenario"], len(printed.err.splitlines())) == ("end-to-end", 2)
