@@ -29,7 +29,10 @@ BEFORE: Final = {
     "sqlite": ("PRAGMA legacy_alter_table = ON", "PRAGMA cache_size = -32768"),
     "postgresql": (
         # Otherwise each batch may read the whole tables.
-        *(f"SET LOCAL {name} = off" for name in ("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin")),
+        *(
+            f"SET LOCAL {name} = off"
+            for name in ("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan")
+        ),
         *(f"ALTER INDEX pk_{{p}}{name} RENAME TO pk_{{old}}{name}" for name in REPLACED),
     ),
 }
@@ -67,15 +70,15 @@ FOR_EACH_BATCH: Final = (
         o.lease_until, o.settled_at, o.last_error
     FROM {old}tasks t JOIN {old}outbox o ON o.task_id = t.task_id
     WHERE {batch}""",
+)
+FINISH: Final = (
     # The old journal has every state change. The new one has only the attempts that the rows above do not show.
     """INSERT INTO {p}journal (number, subject, fence, attempt, owner, claimed_at, ended_at, reason)
     SELECT t.arrival, e.subject, e.fence, e.attempt, coalesce(c.owner, e.owner, ''), coalesce(c.at, e.at), e.at,
         CASE e.why WHEN 'lease over' THEN 'lease expired' ELSE e.why END
     FROM {old}tasks t JOIN {old}journal e ON e.task_id = t.task_id
         LEFT JOIN {old}journal c ON c.task_id = e.task_id AND c.fence = e.fence AND c.to_state = e.from_state
-    WHERE {batch} AND e.from_state IN ('running', 'sending') AND e.to_state = 'pending'""",
-)
-FINISH: Final = (
+    WHERE e.from_state IN ('running', 'sending') AND e.to_state = 'pending'""",
     # A receipt now also says that its effect was applied. The two were always stored together.
     """INSERT INTO {p}receipts (reply_id, content_hash, payload, received_at)
     SELECT reply_id, content_hash, coalesce(payload, ''), received_at FROM {old}receipts""",
@@ -87,6 +90,7 @@ FINISH: Final = (
     *(f"DROP TABLE {{old}}{name}" for name in REPLACED),
     "UPDATE {p}recovery_version SET version_num = '0001'",
 )
+AFTER_BATCHES: Final = {"sqlite": (), "postgresql": ("SET LOCAL enable_seqscan = on",)}
 AFTER: Final = {
     "sqlite": ("PRAGMA legacy_alter_table = OFF",),
     "postgresql": (
@@ -120,8 +124,8 @@ def convert(
     connection = None if context.as_sql else context.connection
     for after, last in [(-1, NUMBER_MAX)] if connection is None else _batches(connection, f"{old}tasks", report):
         run(*FOR_EACH_BATCH, batch=f"t.arrival > {after} AND t.arrival <= {last}")
-    report("Copying the receipts, and dropping the old tables.")
-    run(*FINISH, *AFTER[dialect])
+    report("Copying the history and the receipts, and dropping the old tables.")
+    run(*AFTER_BATCHES[dialect], *FINISH, *AFTER[dialect])
 
 
 def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
