@@ -135,6 +135,8 @@ class Transactions:
             raise
         finally:
             if connection is not None:
+                if self._is_closed and not connection.closed:  # By another thread: its pool may be disposed of.
+                    connection.invalidate()
                 connection.close()
         return answer
 
