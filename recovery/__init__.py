@@ -23,7 +23,6 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
-from recovery.handlers import Finish, Later, Permanent
 from recovery.model.messages import (
     SENDER,
     Access,
@@ -87,11 +86,9 @@ __all__ = [
     "Explanation",
     "Fenced",
     "Finding",
-    "Finish",
     "InboxRepository",
     "InvalidEnvelope",
     "JournalRepository",
-    "Later",
     "ManualClock",
     "Message",
     "Misconfigured",
@@ -100,7 +97,6 @@ __all__ = [
     "Overloaded",
     "Overview",
     "PayloadCollision",
-    "Permanent",
     "Queue",
     "QueueStatus",
     "ReadOnly",

@@ -163,8 +163,7 @@ def test_10_2_classes():
     """All errors are RecoveryErrors; those about the caller's own arguments are ValueErrors too."""
     errors = [one for _, one in inspect.getmembers(recovery, inspect.isclass) if issubclass(one, Exception)]
     assert len(errors) >= 12
-    # Handlers raise these two, and must not catch them by mistake.
-    assert {error for error in errors if not issubclass(error, RecoveryError)} == {recovery.Later, recovery.Permanent}
+    assert all(issubclass(error, RecoveryError) for error in errors)
     values = {error for error in errors if issubclass(error, ValueError)}
     assert values == {InvalidEnvelope, Unauthorized, PayloadCollision, Misconfigured}
 

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from recovery import App, Finish, Later, Message, WorkerPause
+from recovery import App, Message, WorkerPause
+from recovery.handlers import Finish, Later
 from recovery.testing import run_claimable, sent
 from tests.plugins.databases import only_sqlite
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 import pydantic
 import pytest
 
-from recovery import App, AsyncQueue, Finish, Later, Message, Misconfigured, Permanent
+from recovery import App, AsyncQueue, Message, Misconfigured
+from recovery.handlers import Finish, Later, Permanent
 from recovery.testing import run_claimable, sent, temporary_queue
 from recovery.worker import Worker
 from tests.plugins.databases import only_sqlite

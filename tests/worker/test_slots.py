@@ -7,7 +7,8 @@ import time
 import pytest
 import sqlalchemy as sa
 
-from recovery import Finish, InvalidEnvelope, Message, handlers
+from recovery import InvalidEnvelope, Message, handlers
+from recovery.handlers import Finish
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.commands import PATIENCE_SECONDS, wait_for
