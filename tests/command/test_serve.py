@@ -75,6 +75,8 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("post", "/v1/tasks/{task}/retry"): ({}, hidden),
         ("get", "/v1/queues"): (None, 200),  # It works on the same queue.
         ("post", "/v1/queues/{queue}/claim"): ({}, 403),
+        ("get", "/v1/queues/{queue}/claimable"): (None, 403),
+        ("post", "/v1/exchanges"): ({"updates": [of_worker | {"action": "finish"}]}, hidden),
         ("put", "/v1/workers/{worker}"): ({"queues": ["secret"]}, 403),
         ("delete", "/v1/workers/{worker}"): (None, (204, None)),
         ("get", "/v1/token"): (None, 200),
