@@ -58,6 +58,7 @@ class CommandHandler:
         if end["why"] is not None:
             raise Failed(end["why"], errors)
         if end["code"] != 0:
+            errors = errors or tail(folder / "output")  # Many scripts print their complaint there.
             raise Failed(f"exit code {end['code']}", errors, retryable=end["code"] != FAILED_FOR_GOOD)
         return result_of(read_stream(folder / "output"))
 

@@ -66,6 +66,8 @@ def retry(
         if task_id is not None:
             names = named(queue, task_id, dry_run=dry_run)
         else:
+            if not (dry_run or is_service(url)):
+                queue.reconcile()  # Without a worker, nobody has ended the tasks that are overdue.
             names = message_ids(found(queue, wanted))
             confirm(f"{counted(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 

@@ -14,7 +14,8 @@ import recovery
 from recovery import Queue, RecoveryError
 from recovery.cli.options import AsJson, TablePrefix, Url, opened, shown
 from recovery.cli.progress import ProgressBar
-from recovery.cli.terminal import one_line
+from recovery.cli.terminal import one_line, wrapped
+from recovery.operations import maintenance
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import printable
 from recovery.storage.migrate import migration_sql
@@ -69,9 +70,8 @@ def purge(
 
 
 def backup(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Write a copy of a SQLite database to FILE, while others use it."""
-    with opened(Queue, url, table_prefix) as queue:
-        queue.backup(file)
+    """Write a copy of a SQLite database to FILE, while others use it. It may be of any release."""
+    maintenance.backup_any_release(url, file, table_prefix)
     print(f"{shown(url)} was copied to {printable(str(file))}.")
 
 
@@ -106,9 +106,8 @@ def doctor(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False)
         findings = [Finding("error", str(error), "")]
     for finding in findings:
         repair = f"\n         {finding.command}" if finding.command else ""
-        print(
-            json.dumps(asdict(finding)) if as_json else f"{finding.severity:<7}  {one_line(finding.sentence)}{repair}"
-        )
+        text = wrapped(f"{finding.severity:<7}  {one_line(finding.sentence)}") + repair
+        print(json.dumps(asdict(finding)) if as_json else text)
     if not findings and not as_json:
         print("Nothing is wrong.", file=sys.stderr)
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))

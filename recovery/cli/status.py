@@ -122,6 +122,8 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
     """Let no task of QUEUE be claimed. Running tasks go on."""
     with opened(Queue, url, table_prefix) as queue:
         queue.pause(name, by, why)
+        if not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
+            print(f"Warning: {name!r} has no open task and no worker. Check its spelling.", file=sys.stderr)
     print(f"paused  {name!r}  Go on with: {suggested('unpause', name)}")
 
 

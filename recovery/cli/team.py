@@ -87,6 +87,8 @@ class Team:
             worker.ledger, worker.report_batch = Ledger(note), partial(self._report, output, pipe)
             if self.reload:
                 threading.Thread(target=retire_on_change, args=[worker], daemon=True).start()
+            if self.drain and number == 1:
+                warn_of_long_drain(queue, worker.queues)
             gc.freeze()  # What was imported stays for good, and each full collection would walk all of it.
             worker.run(drain=self.drain, once=self.once)
         note.take()
@@ -123,6 +125,16 @@ class Team:
         texts = map(outcome_json if self.as_json else outcome_text, outcomes)
         with suppress(OSError):  # A closed terminal or a full disk must not cost running tasks their attempts.
             write_lines(output, (f"{at}{text}\n".encode(errors="backslashreplace") for text in texts))
+
+
+def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
+    """Say what --drain will wait for, beyond the tasks that are claimable now."""
+    with suppress(*NO_ANSWER):
+        for status in queue.queues(with_ended=False):
+            if status.queue in names and status.paused and status.waiting + status.later:
+                print(f"--drain waits for {status.queue!r}, which is {one_line(status.paused)}.", file=sys.stderr)
+            elif status.queue in names and status.later:
+                print(f"--drain also waits for delayed tasks of {status.queue!r}: {status.later}.", file=sys.stderr)
 
 
 def retire_on_change(worker: Worker) -> None:

@@ -22,6 +22,8 @@ def canonical_json(value: object) -> str:
     """Return the canonical JSON of a value (clause 2.9). Its numbers must be finite."""
     if type(value) is str:
         return json.encoder.encode_basestring(value)  # What `encode` calls in the end.
+    if value is None:
+        return "null"
     # `encode` takes ten times as long for a number.
     return repr(value) if type(value) in (int, float) else _ENCODER.encode(value)
 

@@ -287,7 +287,8 @@ def _next_of_task(task: Task, now: float) -> str:
 
 
 def _when(what: str, wait_seconds: float) -> str:
-    return what if wait_seconds <= 0 else f"{what}, in {wait_seconds:.1f} s at the earliest"
+    span = f"{wait_seconds:.1f} s" if wait_seconds < 600 else ago(wait_seconds)
+    return what if wait_seconds <= 0 else f"{what}, in {span} at the earliest"
 
 
 def _line(change: Transition) -> str:

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured
+from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.repositories import WorkerRepository
 from recovery.repositories.old import OldRepository
 from recovery.storage import backends
@@ -62,6 +62,21 @@ def backup(engine: sa.Engine, file: str | PathLike[str]) -> None:
     _translated(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
 
 
+def backup_any_release(url: str, file: str | PathLike[str], table_prefix: str) -> None:
+    """The same without a `Queue`, which cannot be opened before the upgrade that the backup is for."""
+    engine = backends.open_engine(url)
+    try:
+        if not _has_tables(engine, table_prefix):
+            raise SchemaMismatch("This database has no tables of recovery. Check --url and --table-prefix.")
+        backup(engine, file)
+    finally:
+        engine.dispose()
+
+
+def _has_tables(engine: sa.Engine, table_prefix: str) -> bool:
+    return bool(_translated(engine, lambda: sa.inspect(engine).has_table(tables(table_prefix).version.name)))
+
+
 def restore(
     url: str | sa.URL | None,
     file: str | PathLike[str],
@@ -97,7 +112,7 @@ def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) ->
     """Upgrade a copy to this release, and end all claims in it."""
     engine = backends.open_engine(url)
     try:
-        has_tables = _translated(engine, lambda: sa.inspect(engine).has_table(tables(table_prefix).version.name))
+        has_tables = _has_tables(engine, table_prefix)
     finally:
         engine.dispose()
     if not has_tables:

@@ -13,6 +13,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import sqlalchemy as sa
 
 from recovery import repositories
+from recovery.errors import Misconfigured
 from recovery.model.messages import Receipt, Transition
 from recovery.queue.joining import Bind, joined
 from recovery.queue.methods import Methods
@@ -28,6 +29,8 @@ class Repository:
 
     def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
         """Use a Connection or Session, and begin its transaction if need be. `settings` may be `queue.settings`."""
+        if not isinstance(settings, Settings | None):
+            raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
         if isinstance(connection, sa.Connection) and not connection.in_transaction():
             connection.begin()
         self.connection = connection

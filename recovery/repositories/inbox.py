@@ -190,7 +190,7 @@ def checked_message(envelope: Envelope, auth: AuthContext, settings: Settings) -
 def own_message(to: str, payload: Payload, settings: Settings, **fields: Any) -> NewMessage:
     """Check and encode a message from the principal of the queue."""
     if settings.principal is None:
-        raise Misconfigured("Nobody is named as the sender. Open the queue with Queue.open(url, principal=...).")
+        raise Misconfigured("Nobody is named as the sender. Pass principal=... to Queue.open or to Settings.")
     queue = checked_text(to, "to")
     if fields["message_id"] is None:
         fields["message_id"] = secrets.token_hex(12)

@@ -287,6 +287,7 @@ class TaskRepository(LeaseRepository):
         lost = [row for row in rows if not self.is_late(row)]
         self._end_with_reason(states.EXPIRED, late, states.DEADLINE_REACHED)
         exhausted = [row for row in lost if row.attempts >= row.max_attempts]
+        self.update(self.table, exhausted, last_error=states.LEASE_EXPIRED)
         self._end_with_reason(states.FAILED, exhausted, states.ATTEMPTS_EXHAUSTED)
         again = [row for row in lost if row.attempts < row.max_attempts]
         if again:
