@@ -31,6 +31,7 @@ from recovery.worker.loop import NO_ANSWER
 from recovery.worker.processes import REPLACE, Job, Note, write_lines
 
 PURGE_SECONDS: Final = 3_600.0
+OBJECTS_PER_SLOT: Final = 40
 JSON_FIELDS: Final = ("task_id", "state", "fence", "attempt", "error")
 
 
@@ -90,6 +91,8 @@ class Team:
             if self.drain and number == 1:
                 warn_of_long_drain(queue, worker.queues)
             gc.freeze()  # What was imported stays for good, and each full collection would walk all of it.
+            if gc.get_threshold()[0]:  # Collect only when more objects are new than a full set of slots accounts for.
+                gc.set_threshold(gc.get_threshold()[0] + OBJECTS_PER_SLOT * sum(slots.count for slots in worker.slots))
             worker.run(drain=self.drain, once=self.once)
         note.take()
         return REPLACE if worker.is_retiring else 0

@@ -106,7 +106,7 @@ def checked_delay(value: object, field: str = "delay") -> float:
 
 def encoded_json(value: object, field: str, bytes_max: int) -> str:
     """Return the canonical JSON of a value that keeps clauses 2.3 and 2.4. Raises InvalidEnvelope."""
-    if _check_json(value, field, bytes_max):
+    if value is not None and _check_json(value, field, bytes_max):
         value = without_models(value, field)
         if _check_json(value, field, bytes_max):
             raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)

@@ -36,9 +36,14 @@ class ExchangeRepository(TaskRepository):
         """Renewals and results are the usual updates, and share their statements."""
         rows = self.lock([update.claim.task_id for update in updates], skip_locked=True)
         lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
+        skipped = [update.claim.task_id for update in updates if update.claim.task_id not in rows]
+        unlocked = self.stored_batch(skipped) if skipped else {}
         answers, renewed, finished = [], [], []
         for update in updates:
-            row = self._valid_row(rows.get(update.claim.task_id), update.claim)
+            claim = update.claim
+            row: Any = rows.get(claim.task_id)
+            if self.refusal(row, claim) is not None:
+                row = self._resume_or_answer(row or unlocked.get(claim.task_id), claim, is_locked=row is not None)
             if isinstance(row, Updated):
                 answers.append(row)
             elif update.action is Action.FINISH:
@@ -55,18 +60,14 @@ class ExchangeRepository(TaskRepository):
         self._end(states.DONE, finished)
         return tuple(answers)
 
-    def _valid_row(self, row: Any, claim: Claim) -> Any:
-        """Return the locked row of a claim, which is resumed if need be. Otherwise return the answer."""
-        if self.refusal(row, claim) is None:
-            return row
-        if row is None:  # It is locked or deleted. A claim that is lost stays lost, so an unlocked read can tell that.
-            row = self.stored(claim.task_id)
-            if self._resume_refusal(row, claim) is None:
-                return Updated(LOCKED, claim.fence)
+    def _resume_or_answer(self, row: Any, claim: Claim, *, is_locked: bool) -> Any:
+        """Return the row of a resumed claim, or the answer. Done and lost are final, so they need no lock."""
         if row is not None and row.state == states.DONE and self.is_last_attempt(row, claim):
             return Updated(states.DONE, row.fence)  # By its handler, or by an exchange whose answer was lost.
         if (reason := self._resume_refusal(row, claim)) is not None:
             return Updated(LOST, claim.fence, reason=reason)
+        if not is_locked:
+            return Updated(LOCKED, claim.fence)
         self.resume_row(row)
         return self.lock([claim.task_id])[claim.task_id]
 

@@ -167,7 +167,8 @@ def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bo
     if is_one:
         rows = sa.select(*message, *_decisive(table)).join(table, is_its).where(is_wanted)
     else:  # Without a join: see `is_any`.
-        ids = [sa.select(column).where(is_its).label(column.name) for column in message]
+        needed = message[:1] if skip_locked else message  # Each costs a lookup, and an exchange names no message.
+        ids = [sa.select(column).where(is_its).label(column.name) for column in needed]
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
         rows = sa.select(*ids, *_decisive(table)).where(is_any(table.c.number, numbers))
     # In one order, so that two batches never wait for each other.

@@ -212,7 +212,10 @@ class PostgreSQL:
     ) -> sa.CursorResult[Any]:
         if len(rows) == 1:
             return connection.execute(insert, rows[0])
-        return connection.execute(_insert_from_json(insert, tuple(rows[0])), {"rows": json.dumps(rows)})
+        return connection.execute(
+            _insert_from_json(insert, tuple(rows[0])),
+            {"rows": json.dumps(rows, check_circular=False, separators=(",", ":"))},
+        )
 
     def insert_new(self, table: sa.Table, *key: str) -> sa.Insert:
         return insert(table).on_conflict_do_nothing(index_elements=key)
