@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import json
 import mmap
@@ -13,22 +14,25 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from recovery import Queue, handlers
+from recovery import Claim, Queue, handlers
 from recovery.app import App
 from recovery.cli.options import ID_CHARACTERS, opened_when_there
 from recovery.cli.terminal import one_line, reserve_output
 from recovery.errors import Misconfigured
 from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
+from recovery.repositories.inbox import THEN_PREFIX
 from recovery.storage.settings import is_service
 from recovery.worker import FAILURES_MAX, Outcome, Worker, metrics, reloading
+from recovery.worker.attempt import Kind
 from recovery.worker.ledger import LEDGER_BYTES, Ledger, endings_after_death
 from recovery.worker.loop import NO_ANSWER
 from recovery.worker.processes import REPLACE, Job, Note, write_lines
+from recovery.worker.runner import call_hooks
 
 PURGE_SECONDS: Final = 3_600.0
 OBJECTS_PER_SLOT: Final = 40
@@ -54,6 +58,7 @@ class Team:
     slots: int = 1
     pause_after: int = FAILURES_MAX
     reload: bool = False
+    is_app: bool = False
     process_id: int = field(default_factory=os.getpid)
     has_failed: mmap.mmap = field(default_factory=lambda: mmap.mmap(-1, 1))
     """Whether a task has failed for good. Shared by all processes, also those that die."""
@@ -115,8 +120,19 @@ class Team:
         """End the attempts of a process that has died."""
         if ended := list(endings_after_death(ledger, cause)):
             with self._open() as queue:
-                self._report(1, pipe, Worker(queue, lambda _: None).store(ended))
+                outcomes = Worker(queue, lambda _: None).store(ended)
+                self._report(reserve_output().fileno(), pipe, outcomes)
+                for (claim, _), outcome in zip(ended, outcomes, strict=True):
+                    if self.is_app and (outcome.kind is Kind.FAILED or outcome.state == FAILED):
+                        self._call_failure_hooks(queue, claim, ChildProcessError(outcome.error))
         return 0
+
+    def _call_failure_hooks(self, queue: Queue, claim: Claim, error: Exception) -> None:
+        """Tell an App of a failure that its own process could not report."""
+        app, task = self.handler(queue), queue.task(claim.task_id)
+        if isinstance(app, App) and task is not None:
+            claim = replace(claim, payload=task.payload, sender=task.sender, deadline=task.deadline)
+            asyncio.run(call_hooks(app.failure_hooks, error, claim))
 
     def _report(self, output: int, pipe: metrics.AttemptPipe | None, outcomes: Sequence[Outcome]) -> None:
         if any(outcome.state == FAILED for outcome in outcomes):
@@ -164,7 +180,9 @@ def outcome_json(outcome: Outcome) -> str:
 
 def outcome_text(outcome: Outcome) -> str:
     """What is printed for one task. If it has failed, also how to find out more."""
-    text = f"{outcome.state:<7}  {outcome.message_id!r}"
+    has_own_id = not outcome.message_id.startswith(THEN_PREFIX)
+    name = repr(outcome.message_id) if has_own_id else f"{outcome.task_id[:ID_CHARACTERS]} in {outcome.queue!r}"
+    text = f"{outcome.state:<7}  {name}"
     text += f"  attempt {outcome.attempt}: {one_line(outcome.error)}" if outcome.error else ""
     if outcome.state == FAILED:
         text += f"\n         See: {suggested('show', outcome.task_id[:ID_CHARACTERS])}"

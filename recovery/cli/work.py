@@ -161,6 +161,7 @@ def work(
         slots=slots,
         pause_after=pause_after,
         reload=reload,
+        is_app=bool(app),
         concurrency=concurrency,
         timeout_seconds=timeout,
         grace_seconds=grace,

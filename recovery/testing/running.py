@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import signal
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from copy import copy
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -37,23 +39,35 @@ def _empty_database() -> bytes:
         return Path(folder, "recovery.db").read_bytes()
 
 
-def run_claimable(queue: Queue, handler: Handler | App, *, queues: Sequence[str] | None = None) -> list[Outcome]:
+def run_claimable(
+    queue: Queue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
+) -> list[Outcome]:
     """Run every task that is claimable now, and those that follow from them. Return how each attempt ended.
 
-    The clock does not move: advance it to reach a retry or a delayed task, then call this again.
+    The clock does not move: advance it to reach a retry or a delayed task, then call this again. `hooks=False`
+    leaves out an App's functions for start and stop.
     """
+    handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
     _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run(drain=True)
     return outcomes
 
 
 async def run_claimable_async(
-    queue: Queue | AsyncQueue, handler: Handler | App, *, queues: Sequence[str] | None = None
+    queue: Queue | AsyncQueue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
 ) -> list[Outcome]:
     """The same in an async test, whose event loop the handlers then share."""
+    handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
     await _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run_async(drain=True)
     return outcomes
+
+
+def _without_lifespan(handler: Handler | App) -> Handler | App:
+    if isinstance(handler, App):
+        handler = copy(handler)
+        handler.start_hooks, handler.stop_hooks = [], []
+    return handler
 
 
 def sent(queue: Queue, to: str | None = None) -> list[Task]:
@@ -72,3 +86,8 @@ class _ImpatientWorker(Worker):
 
     def may_claim(self) -> bool:
         return not self.stopping
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        """End the test run, even if a handler hangs in a thread."""
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)

@@ -72,7 +72,10 @@ class Worker(Loop):
         self.slots = [Slots(route, slots, timeout_seconds, pause_after) for route in _routes(handler, queues)]
         checked_int(sum(group.count for group in self.slots), "The sum of all slots", 1, SLOTS_MAX, Misconfigured)
         self.queues = tuple(name for group in self.slots for name in group.queues)
-        self.queue = queue._sync if isinstance(queue, AsyncQueue) else queue
+        if isinstance(queue, AsyncQueue):
+            queue._open()  # One that was made at module level connects only at its first call.
+            queue = queue._sync
+        self.queue = queue
         super().__init__(owner, self.queue.settings.clock)
         self._grace_seconds, self._report, self.on_claim, self.on_stuck = grace_seconds, report, on_claim, on_stuck
         self._noted_at = self._rest_until = self.gap_ended_at = -math.inf

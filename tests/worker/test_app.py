@@ -90,6 +90,7 @@ def test_hooks_and_backoff(queue, app, clock, slots):
 
     queue.send("mail", {}, message_id="m")
     run_claimable(queue, app)
+    run_claimable(queue, app, hooks=False)
     assert events == ["start", (ZeroDivisionError, "m"), "stop"]
     assert sent(queue)[0].available_at == clock.now + 77
 

@@ -17,6 +17,7 @@ import recovery
 
 app = recovery.App()
 atexit.register(Path("exited").touch)
+app.on_failure(lambda error, claim: Path("failed").write_text(f"{claim.payload}: {error}"))
 
 @app.handler("default", slots=50, backoff=0)
 async def kills(payload):
@@ -50,6 +51,7 @@ def test_4_15_one_task_in_200_kills_its_process(command, queue):
     assert command.run("work", "--app", "shop:app", "--drain").code == 1
     assert [task.message_id for task in queue.tasks(state="failed")] == ["m-77"]
     assert [task.attempts for task in queue.tasks(state="done", limit=200)] == [1] * 199
+    assert (command.folder / "failed").read_text() == "{'n': 77}: the process of the handler was ended by SIGKILL"
     assert (command.folder / "exited").exists()
 
 
