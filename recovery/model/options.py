@@ -70,14 +70,14 @@ STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if not spec
 
 
 def checked_options(envelope: object) -> dict[str, Any]:
-    """Return the options that an envelope has. Raises InvalidEnvelope."""
+    """Return the options that an envelope sets. Raises InvalidEnvelope."""
     for name, other in (("deadline", "expires_in"), ("run_at", "delay")):
         if getattr(envelope, name) is not None and getattr(envelope, other) is not None:
             raise InvalidEnvelope(f"Give {name} or {other}, not both.", field=name)
     options = {}
     for name, spec in OPTIONS.items():
         value = getattr(envelope, name)
-        if value is not None or not (spec.is_timing or spec.default is None):
+        if value is not spec.default and (value is not None or not spec.is_timing):
             options[name] = spec.rule.check(value, name)
     return options
 

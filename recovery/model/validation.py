@@ -159,7 +159,7 @@ def _checked_members(item: object, field: str) -> Iterable[object]:
         raise _refusal(field, "must have keys of type str only")
     if isinstance(item, list) and kind is list:
         return item
-    if isinstance(item, int | float) and kind in (int, float):
+    if type(item) is int or type(item) is float:
         if -_NUMBER_MAX < item < _NUMBER_MAX:
             return ()
         raise _refusal(field, "must not contain numbers that are not finite as a double")

@@ -263,11 +263,14 @@ def _recipient(envelope: Envelope) -> str | None:
 
 def _identity(message: NewMessage) -> dict[str, object]:
     """The fields of the fingerprint (clause 2.11). Those with a default are in it only if they differ from that."""
-    always = ("sender", "message_id", "hops", "max_attempts")
-    identity = {"kind": "task"} | {name: getattr(message, name) for name in always}
-    identity |= {name: value for name, value in message.changed_options().items() if OPTIONS[name].is_content}
-    defaults = {"queue": DEFAULT_QUEUE, "reply_to": message.sender}
-    return identity | {name: getattr(message, name) for name in defaults if getattr(message, name) != defaults[name]}
+    identity = {name: value for name, value in message.changed_options().items() if OPTIONS[name].is_content}
+    identity.update(kind="task", sender=message.sender, message_id=message.message_id)
+    identity.update(hops=message.hops, max_attempts=message.max_attempts)
+    if message.queue != DEFAULT_QUEUE:
+        identity["queue"] = message.queue
+    if message.reply_to != message.sender:
+        identity["reply_to"] = message.reply_to
+    return identity
 
 
 def retried(row: Any, expires_in: float) -> NewMessage:

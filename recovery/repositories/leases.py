@@ -101,6 +101,8 @@ class LeaseRepository(Repository):
 
     def _try_to_update_overdue(self) -> None:
         """Update up to 100 overdue rows. If the database refuses that, the claim goes on without."""
+        if self.execute(_any_overdue(self.table, self.open_states)).first() is None:
+            return  # As for nearly every poll of an idle worker.
         try:
             with self.connection.begin_nested():
                 overdue = _lock_overdue(self.table, self.open_states)
@@ -181,6 +183,11 @@ def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[An
     rows = sa.select(*_decisive(table)).where(is_overdue(table, open_states)).order_by(overdue_at(table))
     rows = rows.limit(sa.bindparam("limit", type_=sa.Integer))
     return _with_time(rows.with_for_update(key_share=True, skip_locked=True))
+
+
+@cache
+def _any_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[Any]:
+    return sa.select(table.c.number).where(is_overdue(table, open_states)).order_by(overdue_at(table)).limit(1)
 
 
 def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElement[bool]:

@@ -31,6 +31,7 @@ class Keeper:
         self._worker, self._runner, self._attempts = worker, runner, attempts
         self._lease_seconds = worker.queue.settings.lease_seconds
         self._has_ended = threading.Event()
+        self._is_needed = {job: threading.Event() for job in (self._renew, self._watch)}
         self._alarm_at = math.inf
         self._alarm_lock = threading.Lock()
         self.may_be_replaced = False
@@ -49,6 +50,7 @@ class Keeper:
             yield
         finally:
             self._has_ended.set()
+            self._wake()
             for thread in threads:
                 thread.join()
             if self._alarm_at < math.inf:
@@ -56,10 +58,23 @@ class Keeper:
 
     def _repeat(self, job: Callable[[], None]) -> None:
         while not self._has_ended.wait(min(LOOK_SECONDS, self._lease_seconds / 6)):
+            self._is_needed[job].clear()
+            was_idle = not self._attempts
             try:
                 job()
             except Exception as error:  # noqa: BLE001 - a worker must not go on without these threads
                 self._worker.abort(error)
+            if was_idle and not self._has_ended.is_set():
+                self._is_needed[job].wait()
+
+    def take_on(self, attempts: Sequence[Attempt]) -> None:
+        """Look after attempts that were just added. Without any, both threads sleep."""
+        self._set_alarm(attempts)
+        self._wake()
+
+    def _wake(self) -> None:
+        for is_needed in self._is_needed.values():
+            is_needed.set()
 
     def _renew(self) -> None:
         worker, now = self._worker, self._worker.now()
@@ -100,7 +115,7 @@ class Keeper:
 
     def _watch(self) -> None:
         worker = self._worker
-        worker.notice_gap()
+        worker.notice_gap(LOOK_SECONDS)
         now = worker.now()
         running = [attempt for attempt in self._attempts.copy() if attempt.ending is None]
         for attempt in running:
@@ -113,7 +128,7 @@ class Keeper:
         if worker.on_stuck is None:
             return
         self.may_be_replaced = any(attempt.interruption and not attempt.slots.is_async for attempt in running)
-        self.set_alarm()
+        self._set_alarm()
         if running and all(attempt.is_stuck and attempt.ending is None for attempt in self._attempts.copy()):
             for attempt in running:
                 if attempt.interruption is not None and not attempt.was_reported:
@@ -140,7 +155,7 @@ class Keeper:
             logger.warning("A handler does not end (%s). Its process will be replaced.", interruption.reason)
             self._worker.retire()
 
-    def set_alarm(self, new_attempts: Sequence[Attempt] = ()) -> None:
+    def _set_alarm(self, new_attempts: Sequence[Attempt] = ()) -> None:
         """End the process soon after a timeout if a handler lets no other thread run, so that `_watch` cannot."""
         if self._worker.on_stuck is None:
             return

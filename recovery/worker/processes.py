@@ -26,7 +26,7 @@ from typing import Final, NoReturn
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.worker.loop import SIGNALS, stop_signals
 
-LOOK_SECONDS: Final = 0.1
+LOOK_SECONDS: Final = 0.2
 RESTART_SECONDS: Final = 1.0
 KILL_SECONDS: Final = 4.0
 """How long the processes may take to end after their grace."""

@@ -18,7 +18,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, St
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Updated
 from recovery.model.messages import Claim
 from recovery.worker import endings
-from recovery.worker.attempt import Attempt, Ending, Kind
+from recovery.worker.attempt import LOOK_SECONDS, Attempt, Ending, Kind
 from recovery.worker.endings import outcome_of
 from recovery.worker.keeper import Keeper
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
@@ -238,7 +238,7 @@ class Scheduler:
     def _plan(self, batch: Sequence[Attempt]) -> Exchange:
         """Return the exchange that stores these endings, and claims what the worker may start."""
         worker, exchange = self._worker, self._storing(batch)
-        worker.notice_gap()
+        worker.notice_gap(LOOK_SECONDS if self._attempts else PAUSE_SECONDS)
         now = worker.now()
         if now >= self._poll_at:
             self._poll_at = now + PAUSE_SECONDS
@@ -317,7 +317,7 @@ class Scheduler:
             return
         if self._slot_count == 1:
             handlers.only_attempt = attempts[0]
-        self._keeper.set_alarm(attempts)
+        self._keeper.take_on(attempts)
         self._runner.start(attempts)
 
     def _learn_from(self, exchange: Exchange, answer: Exchanged, *, is_outdated: bool) -> None:

@@ -25,7 +25,7 @@ from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue
 from recovery.repositories.workers import HEARTBEAT_SECONDS
 from recovery.worker import endings
-from recovery.worker.attempt import INTERRUPT, LOOK_SECONDS, Ending, Interruption, Outcome, Stuck
+from recovery.worker.attempt import INTERRUPT, Ending, Interruption, Outcome, Stuck
 from recovery.worker.ledger import Ledger
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, logger
 from recovery.worker.runner import call_hooks, on_interrupt, run_to_end
@@ -205,11 +205,11 @@ class Worker(Loop):
         """Seconds by a clock that nobody can set."""
         return time.monotonic() if self._clock is None else self._clock.now
 
-    def notice_gap(self) -> None:
+    def notice_gap(self, expected_seconds: float) -> None:
         """Notice that this process was suspended. Only the wall clock runs on while a computer sleeps."""
         before, self._looked_at = self._looked_at, (self.now(), super().now())
         seconds = max(self._looked_at[0] - before[0], self._looked_at[1] - before[1])
-        self.after_gap(seconds - (LOOK_SECONDS if self._clock is None else PAUSE_SECONDS))
+        self.after_gap(seconds - (expected_seconds if self._clock is None else PAUSE_SECONDS))
 
     def after_gap(self, seconds: float) -> None:
         """Renew all claims, and claim nothing new for half a lease, so that other workers can resume theirs."""

@@ -13,8 +13,8 @@ from recovery.errors import Unavailable
 from recovery.storage.backends import sqlite_forks
 from recovery.storage.backends.base import Changes
 
-LOOK_SECONDS: Final = 0.025
-CHECK_FILE_SECONDS: Final = 0.25
+LOOK_SECONDS: Final = 0.03
+CHECK_FILE_SECONDS: Final = 0.5
 
 
 class DataVersion:
