@@ -58,7 +58,7 @@ demo: setup ## watch a message survive a killed worker, a late result and a lost
 # TESTS has more pytest arguments.
 PYTEST := $(BIN)/pytest --dist loadscope
 
-test: setup ## run the tests on SQLite and PostgreSQL, in less than five minutes
+test: setup ## run the tests on SQLite and PostgreSQL, in about five minutes
 	$(PYTEST) -n 4 $(TESTS)
 
 proof: setup ## run what takes long: planted faults, failover, full disks, PgBouncer, containers, the commands of the docs
@@ -80,7 +80,7 @@ check: setup ## check style, types and imports
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-reference: setup ## remake docs/http.md from the description of the service
+reference: setup ## remake the generated pages of docs/
 	$(BIN)/python -m tests.reference
 
 format: setup ## format the code
@@ -99,7 +99,7 @@ bench-peers: setup ## measure other queues beside this one
 baselines: setup ## measure again what the README shows, also in Docker, in about half an hour
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench peers sending latency --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench footprint memory --sqlite --embedded --rows 1000000 --out benchmarks/baselines
+	$(BIN)/recovery bench footprint memory status --sqlite --embedded --rows 1000000 --out benchmarks/baselines
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
 # The old lock is read first, so that only what must change does; UPGRADE=1 takes the newest of everything.

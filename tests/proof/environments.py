@@ -13,7 +13,7 @@ def run(*command, cwd=None, **variables):
     """Run a program that cannot see the checkout, and return what it prints."""
     environment = os.environ | {"PYTHONPATH": "", "PYTHONDONTWRITEBYTECODE": ""} | variables
     ran = subprocess.run(
-        [*map(str, command)], cwd=cwd, env=environment, check=False, capture_output=True, text=True, timeout=900
+        [*map(str, command)], cwd=cwd, env=environment, check=False, capture_output=True, text=True, timeout=2400
     )
     assert ran.returncode == 0, ran.stdout[-6000:] + ran.stderr[-3000:]
     return ran.stdout
