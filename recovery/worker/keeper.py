@@ -131,7 +131,7 @@ class Keeper:
         self._set_alarm()
         if running and all(attempt.is_stuck and attempt.ending is None for attempt in self._attempts.copy()):
             for attempt in running:
-                if attempt.interruption is not None and not attempt.was_reported:
+                if attempt.is_stuck and attempt.interruption is not None and not attempt.was_reported:
                     attempt.was_reported = True
                     worker.on_stuck(attempt.claim, attempt.interruption)
 

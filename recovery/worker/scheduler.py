@@ -66,6 +66,7 @@ class Scheduler:
         self._is_work_announced = self._looks_for_isolated = True
         self._must_drain = self._has_asked = self._is_gathering = self._is_over = False
         self._poll_at = -math.inf
+        self._is_inline, self._must_store_first = is_inline, False
         self.has_claimed = False
         hooks = worker.app.failure_hooks
         self._runner = Runner(
@@ -136,6 +137,8 @@ class Scheduler:
         if isinstance(error, NO_ANSWER) and not worker.is_past_grace():
             with self._unlocked():
                 worker.pause_after(error)
+        elif not worker.stopping:
+            worker.abort(error)  # The endings get another try: the error may not be theirs.
         else:
             worker.abort(error)
             for attempt in self._unstored.keys() - self._being_stored:  # Their leases will expire.
@@ -249,7 +252,7 @@ class Scheduler:
             for slots in worker.slots:
                 slots.may_have_work = True
         is_held_up = self._keeper.may_be_replaced or (self._must_drain and (self._running or self._in_flight))
-        has_backlog = len(self._unstored) > self._slot_count
+        has_backlog = self._must_store_first or len(self._unstored) > self._slot_count
         may_get_isolated = any(other.is_idle for other in self._in_flight)
         if self._has_finished() or not worker.may_claim() or is_held_up or has_backlog or may_get_isolated:
             return exchange
@@ -286,6 +289,8 @@ class Scheduler:
             waited = max(0.0, claim.lease_until - lease_seconds - claim.available_at)
             ran = None if attempt.ended_at is None else attempt.ended_at - attempt.began_at
             outcomes.append(outcome_of(claim, self._forget(attempt), answer, waited, ran))
+        # While this thread runs a handler, nobody would try a locked row again.
+        self._must_store_first = self._is_inline and bool(self._unstored)
         if outcomes:
             self._worker.report_all(outcomes)
 
@@ -310,7 +315,7 @@ class Scheduler:
         self._attempts.update(attempts)
         self._running += len(attempts)
         self.has_claimed = True
-        if worker.stopping:  # The signal came during the exchange.
+        if worker.stopping or self._must_store_first:  # That was not known before the exchange.
             for attempt in attempts:
                 attempt.ending = endings.released(attempt.claim, began=False)
             self._ended.extend(attempts)

@@ -234,3 +234,27 @@ def test_4_12_hundreds_of_slots(open_queue):
 
     assert list(drain(queue, handler, slots=100).values()) == ["done"] * 600
     assert (len(calls), max(calls) <= 100, queue.task(isolated).result) == (600, True, 0)
+
+
+@only_postgresql
+def test_4_12_one_slot_stores_a_locked_result_first(own_queue, engine):
+    """Its next handler would keep it from trying again, perhaps for hours."""
+    first, second = fill(own_queue, 2)
+    tries = []
+
+    def unlock_later(committing):
+        if committing is not connection and connection.in_transaction():
+            tries.append(committing)
+            if len(tries) == 4:
+                connection.commit()
+
+    def handler(payload, claim):
+        if claim.task_id == second:
+            return own_queue.task(first).state
+        connection.begin()
+        return own_queue.on(connection).checkpoint(claim, 1)
+
+    with engine.connect() as connection:
+        sa.event.listen(engine, "commit", unlock_later)
+        drain(own_queue, handler)
+    assert (own_queue.task(second).result, own_queue.task(second).attempts) == ("done", 1)
