@@ -40,10 +40,9 @@ def faults():
 def test_the_fault_is_noticed(tmp_path, postgres_server, fault):
     """In a copy of the library with the fault, at least one of the named tests fails."""
     being_written = shutil.ignore_patterns("*.pyc.*")
-    for folder in ("recovery", "migrations", "benchmarks", "tests/plugins", *FOLDERS):
+    for folder in ("recovery", "migrations", "benchmarks", "tests"):
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=being_written)
-    for file in ("pyproject.toml", "tests/conftest.py"):
-        shutil.copy(ROOT / file, tmp_path / file)
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
     changed = tmp_path / "recovery" / fault.file
     text = changed.read_text()
     assert text.count(fault.old) == 1, "the code has changed: update tests/proof/faults.txt"
