@@ -74,7 +74,7 @@ def test_a_session_is_resumed(command, agent, order):
 def test_an_agent_without_a_worker_hands_on_work(command, agent, is_late):
     """Its worker was killed, and the lease has ended. The task that it sends is stored once another worker is there."""
     command.run("send", "--as", "me", "hand on")
-    lease_seconds = 3 if is_late else 10  # The agent lives for 1.6 leases without a worker.
+    lease_seconds = 3 if is_late else 30  # The agent lives for 1.6 leases, and the next worker must start by then.
     options = ("--agent", "claude", "--lease-seconds", lease_seconds, "--as", "coder", "--to", "note")
     worker = command.start("work", *options)
     wait_for((agent.home / "started").exists)
