@@ -22,7 +22,7 @@ from pathlib import Path
 
 import sqlalchemy as sa
 
-from recovery import AuthContext, Envelope, Queue, RecoveryError, Unavailable, migrate, open_engine
+from recovery import AuthContext, Busy, Envelope, Queue, RecoveryError, Unavailable, migrate, open_engine
 
 AUTH = AuthContext("agent-a")
 MESSAGES = 25
@@ -39,7 +39,7 @@ def open_at_last(url: str) -> Queue:
     while True:
         try:
             return open_queue(url)
-        except Unavailable:
+        except (Busy, Unavailable):  # Busy: the reading thread has dropped the locks during each try.
             continue
 
 
