@@ -13,9 +13,10 @@ COLUMNS = """
         LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum
     WHERE c.relnamespace = 'public'::regnamespace AND a.attnum > 0 AND c.relkind = 'r' ORDER BY 1, 2
 """
+# PostgreSQL 18 also lists each NOT NULL here, under a name that it makes up. COLUMNS has them.
 CONSTRAINTS = """
     SELECT conrelid::regclass::text, conname, convalidated, pg_get_constraintdef(oid)
-    FROM pg_constraint WHERE connamespace = 'public'::regnamespace ORDER BY 1, 2
+    FROM pg_constraint WHERE connamespace = 'public'::regnamespace AND contype <> 'n' ORDER BY 1, 2
 """
 INDEXES = "SELECT tablename, indexname, indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1, 2"
 SQLITE = "SELECT name, tbl_name, sql FROM sqlite_master ORDER BY 1, 2"
