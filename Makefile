@@ -98,7 +98,8 @@ bench-peers: setup ## measure other queues beside this one
 
 baselines: setup ## measure again what the README shows, also in Docker, in about half an hour
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench peers sending latency --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench peers --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench sending latency --sqlite --embedded --earlier 2c0ea14 --only recovery,earlier,pgqueuer --rounds 5 --out benchmarks/baselines
 	$(BIN)/recovery bench footprint memory status --sqlite --embedded --rows 1000000 --out benchmarks/baselines
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
