@@ -33,7 +33,15 @@ from recovery.http.requests import (
     refuse_unknown_fields,
     wait_seconds,
 )
-from recovery.http.service import Service, actor, check_may_send, checked_visible, remember, visible_part
+from recovery.http.service import (
+    Service,
+    actor,
+    check_may_send,
+    check_may_work,
+    checked_visible,
+    remember,
+    visible_part,
+)
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Access, AuthContext, Claim, Task
 from recovery.model.states import TASK_ENDED
@@ -316,12 +324,6 @@ def in_shape(response: Response, shape: Shape) -> Response:
     if not response.body:
         return response
     return Answer(trim_to_shape(json.loads(bytes(response.body)), shape), response.status_code)
-
-
-def check_may_work(names: Sequence[Any], access: Access) -> None:
-    """Raise Problem for a queue that the token does not name."""
-    if not all(name in access.works_on for name in names):
-        raise Problem(403, "This token may not work on this queue.", "queue")
 
 
 def shown(task: Task) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from recovery.http.problems import Problem
 from recovery.http.requests import check_names, claim_of, member, message_of, owner_prefix
+from recovery.http.service import check_may_work
 from recovery.model.exchange import LOST, Action, Demand, Exchange, Update
 from recovery.model.messages import Access, WorkerPause
 from recovery.model.validation import BATCH_MAX, NAMES_MAX, checked_int, checked_names, checked_text, safe_text
@@ -55,8 +56,7 @@ def _objects(body: dict[str, Any], name: str, count_max: int) -> list[dict[str, 
 
 def _queues_of(names: object, access: Access) -> tuple[str, ...]:
     queues = checked_names(names, "queues")
-    if not set(queues) <= set(access.works_on):
-        raise Problem(403, "This token may not work on this queue.", "queue")
+    check_may_work(queues, access)
     return queues
 
 

@@ -179,6 +179,12 @@ def checked_visible(task: Task | None, access: Access) -> Task:
     return part
 
 
+def check_may_work(names: Sequence[Any], access: Access) -> None:
+    """Raise Problem for a queue that the token does not name."""
+    if not all(name in access.works_on for name in names):
+        raise Problem(403, "This token may not work on this queue.", "queue")
+
+
 def check_may_send(task: Task, access: Access) -> None:
     """Raise Problem if a principal may not have a task done again."""
     if not access.operates and task.queue not in access.sends_to:
