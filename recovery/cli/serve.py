@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 from typer.main import get_command
@@ -160,6 +160,7 @@ def create(
     send: Names = None,
     work: Names = None,
     operate: Annotated[bool, typer.Option("--operate", help="Let it see and change the tasks of others.")] = False,
+    answer: Annotated[bool, typer.Option("--answer", help="Let it answer questions. Not with --work.")] = False,
     expires: Annotated[str | None, typer.Option("--expires", metavar="TIME", help="Such as 12h or 30d.")] = None,
     url: Url,
     table_prefix: TablePrefix = "",
@@ -168,9 +169,9 @@ def create(
 
     The token is printed once, and only its hash is stored.
     """
-    if not (send or work or operate):
-        raise typer.BadParameter("Say what the token allows: --send QUEUE, --work QUEUE or --operate.")
-    rights = {"sends_to": send or (), "works_on": work or ()}
+    if not (send or work or operate or answer):
+        raise typer.BadParameter("Say what the token allows: --send QUEUE, --work QUEUE, --answer or --operate.")
+    rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer}
     with opened(Queue, url, table_prefix) as queue:
         print(queue.create_token(name, operates=operate, expires_in=age(expires) if expires else None, **rights))
 
@@ -184,11 +185,20 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
         for access in accesses:
             print(json.dumps(asdict(access)))
         return
-    rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON")]
+    rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON", "ANSWERS")]
     for access in accesses:
         expires = "never" if access.expires_at is None else clock_time(access.expires_at)
         queues = (", ".join(access.sends_to), ", ".join(access.works_on))
-        rows.append((access.name, access.token_id, expires, "yes" if access.operates else "no", *queues))
+        rows.append(
+            (
+                access.name,
+                access.token_id,
+                expires,
+                "yes" if access.operates else "no",
+                *queues,
+                "yes" if access.answers else "",
+            )
+        )
     print("\n".join(table(rows)))
 
 

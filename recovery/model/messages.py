@@ -305,7 +305,7 @@ class WorkerStatus:
 class Access:
     """What the owner of a token may do: send to queues, work on queues, and act on the tasks of others.
 
-    `token_id` names the token, and is no secret.
+    `token_id` names the token, and is no secret. With `answers`, it may answer questions.
     """
 
     name: str
@@ -315,6 +315,7 @@ class Access:
     operates: bool
     created_at: float
     expires_at: float | None
+    answers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

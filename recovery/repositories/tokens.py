@@ -27,7 +27,14 @@ class TokenRepository(Repository):
     """Creates, finds and revokes tokens."""
 
     def create(
-        self, name: str, sends_to: Sequence[str], works_on: Sequence[str], operates: bool, expires_in: float | None
+        self,
+        name: str,
+        sends_to: Sequence[str],
+        works_on: Sequence[str],
+        operates: bool,
+        expires_in: float | None,
+        *,
+        answers: bool = False,
     ) -> str:
         """Return a new token."""
         if "/" in checked_text(name, "name") or len(name.encode()) > NAME_BYTES_MAX:
@@ -36,10 +43,16 @@ class TokenRepository(Repository):
             )
         if expires_in is not None:
             checked_seconds(expires_in, "expires_in", 0.001, SECONDS_MAX)
+        if answers and works_on:
+            raise InvalidEnvelope(
+                "A token that works cannot answer questions: an agent could approve its own work. Create two tokens.",
+                field="answers",
+            )
         rights = {
             "sends_to": checked_names(list(sends_to), "sends_to") if sends_to else (),
             "works_on": checked_names(list(works_on), "works_on") if works_on else (),
             "operates": operates is True,
+            "answers": answers is True,
         }
         token = f"recovery_{secrets.token_urlsafe(32)}"
         expires_at = None if expires_in is None else NOW + expires_in
@@ -83,4 +96,5 @@ def _access(row: Any) -> Access:
         operates=rights["operates"],
         created_at=row.created_at,
         expires_at=row.expires_at,
+        answers=rights.get("answers", False),
     )

@@ -55,15 +55,18 @@ class Operating(MethodsBase):
         sends_to: Sequence[str] = (),
         works_on: Sequence[str] = (),
         operates: bool = False,
+        answers: bool = False,
         expires_in: float | None = None,
     ) -> str:
         """Return a new token for the service. It is not stored, and cannot be shown again.
 
         With it, the principal `name` can send tasks to some queues, work on some, and, if it operates, act on the tasks
-        of others.
+        of others. With `answers`, it can answer the questions to its name, or all if it operates, but cannot work.
         """
         return self._runner.write(
-            lambda connection: self._tokens(connection).create(name, sends_to, works_on, operates, expires_in)
+            lambda connection: self._tokens(connection).create(
+                name, sends_to, works_on, operates, expires_in, answers=answers
+            )
         )
 
     def access(self, token: str) -> Access | None:
