@@ -26,6 +26,7 @@ from recovery.cli.options import (
 from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
 from recovery.cli.wait import agent_remarks
 from recovery.model.filters import TaskFilter
+from recovery.model.labels import label, requests_of
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
 from recovery.model.suggestions import for_this_database
 from recovery.operations.explain import ago
@@ -58,10 +59,18 @@ def list_tasks(
             for task in tasks:
                 print(json.dumps(asdict(task)))
             return
+        requests = requests_of(tasks, queue.task)
     if not tasks:
         print("There are no such tasks.", file=sys.stderr)
         return
-    heading, time_name = ("ENDED", "ended_at") if wanted.state in TASK_BAD_ENDS else ("RECEIVED", "received_at")
+    print_tasks(tasks, requests, by_end=wanted.state in TASK_BAD_ENDS)
+    if limit:
+        print(f"There are more: add --after {tasks[-1].task_id[:ID_CHARACTERS]}", file=sys.stderr)
+
+
+def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) -> None:
+    """Print a table. A task's request and error follow in its row, or below it if they do not fit."""
+    heading, time_name = ("ENDED", "ended_at") if by_end else ("RECEIVED", "received_at")
     rows = [("TASK", "STATE", heading, "QUEUE", "MESSAGE")]
     rows += [
         (
@@ -69,7 +78,7 @@ def list_tasks(
             task.state,
             clock_time(getattr(task, time_name)),
             task.queue,
-            repr(task.message_id),
+            repr(label(task)),
         )
         for task in tasks
     ]
@@ -77,11 +86,10 @@ def list_tasks(
     print(header)
     for task, line in zip(tasks, lines, strict=True):
         error = task.reason or (task.last_error if task.state in TASK_OPEN else None)
-        reason = one_line(error)
-        fits = not reason or cell_len(line + reason) + 2 <= width()
-        print(f"{line}  {reason}".rstrip() if fits else f"{line}\n{cut(f'  {reason}')}")
-    if limit:
-        print(f"There are more: add --after {tasks[-1].task_id[:ID_CHARACTERS]}", file=sys.stderr)
+        request = f"for {requests[task.task_id]!r}" if task.task_id in requests else ""
+        remarks = [f"  {text}" for text in (request, one_line(error)) if text]
+        whole = line + "".join(remarks)
+        print(whole if cell_len(whole) <= width() else "\n".join([line, *map(cut, remarks)]))
 
 
 def found(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
@@ -144,7 +152,7 @@ def whole_chain(queue: Queue, task: Task) -> list[Task]:
 def tree(tasks: list[Task]) -> list[str]:
     """Draw a chain: each task below its parent or below the task that it retries, with its time and cost."""
     below = children_by_parent(tasks)
-    rows = [("TASK", "QUEUE", "STATE", "TIME", "COST")]
+    rows = [("TASK", "QUEUE", "STATE", "TIME", "COST", "MESSAGE")]
     stack = [(task, "", "") for task in reversed(below.get(None, []))]  # A chain can be too deep for recursion.
     while stack:
         task, indent, branch = stack.pop()
@@ -152,7 +160,7 @@ def tree(tasks: list[Task]) -> list[str]:
         seconds = (task.ended_at or time.time()) - task.received_at
         cost = task.result.get("cost_usd") if isinstance(task.result, dict) else None
         dollars = f"${cost:.2f}" if cost and type(cost) in (int, float) else ""
-        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars))
+        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, repr(label(task))))
         indent += {"": "", "├─ ": "│  ", "└─ ": "   "}[branch]
         children = reversed(below.get(task.task_id, []))
         stack += [(child, indent, "├─ " if number else "└─ ") for number, child in enumerate(children)]

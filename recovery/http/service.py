@@ -28,6 +28,7 @@ from recovery.http.health import HEALTH_PATH, Health
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import owner_prefix
 from recovery.model.canonical import task_id
+from recovery.model.labels import requests_of
 from recovery.model.messages import Access, AuthContext, Task
 from recovery.model.validation import is_text_key
 from recovery.operations.listing import PAGE_MAX
@@ -135,6 +136,14 @@ class Service:
             if any(one.parent == task.task_id and is_worker_of(one, access) for one in chain):
                 return without_payload(task)  # The work goes on from its result.
         return checked_visible(task, access)
+
+    async def requests_of(self, tasks: Sequence[Task], access: Access) -> dict[str, str]:
+        """Return the label of each child's request, where a principal may read that request."""
+
+        def find(root: str) -> Task | None:
+            return task if (task := self.queue.task(root)) is None else visible_part(task, access)
+
+        return await self.call(requests_of, tasks, find)
 
 
 class KnownHosts:

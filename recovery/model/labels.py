@@ -1,0 +1,42 @@
+"""What a task is called in lists and on the page. A label can quote the payload, so it never goes into a log."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from recovery.model.messages import Task
+
+LABEL_CHARACTERS: Final = 80
+GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
+TEXT_FIELDS: Final = ("prompt", "question")
+
+
+def label(task: Task) -> str:
+    """Return the sender's own id, else the start of the prompt or question, else the id that was generated."""
+    if not GENERATED_ID.fullmatch(task.message_id):
+        return task.message_id
+    payload = task.payload if isinstance(task.payload, dict) else {}
+    for text in map(payload.get, TEXT_FIELDS):
+        if isinstance(text, str) and text.strip():
+            return shortened(text)
+    return f"task of {task.queue}" if task.message_id.startswith("recovery:") else task.message_id
+
+
+def shortened(text: str, characters_max: int = LABEL_CHARACTERS) -> str:
+    """Return the start of a text as one line."""
+    line = " ".join(text.split(maxsplit=characters_max))
+    return line if len(line) <= characters_max else f"{line[: characters_max - 1]}…"
+
+
+def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> dict[str, str]:
+    """Return, by the id of each child, the label of the first task of its chain.
+
+    `find` returns a task as the reader may see it. A request whose payload is hidden from the reader is left out.
+    """
+    roots = {task.task_id: task.root for task in tasks if task.parent and task.root}
+    listed = {task.task_id: task for task in tasks}
+    requests = (listed.get(root) or find(root) for root in set(roots.values()))
+    labels = {request.task_id: label(request) for request in requests if request and request.payload is not None}
+    return {task_id: labels[root] for task_id, root in roots.items() if root in labels}
