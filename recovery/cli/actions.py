@@ -6,8 +6,8 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import redirect_stdout
-from dataclasses import asdict, replace
-from typing import Annotated, Final
+from dataclasses import asdict
+from typing import Annotated
 
 import typer
 
@@ -26,15 +26,12 @@ from recovery.cli.options import (
     opened,
 )
 from recovery.cli.progress import ProgressBar
-from recovery.cli.tasks import found
 from recovery.model.canonical import reply_id
 from recovery.model.filters import TaskFilter
-from recovery.model.states import DEAD, TASK_OPEN
+from recovery.model.states import DEAD
 from recovery.model.suggestions import suggested
+from recovery.queue.selection import RETRY_BATCH, found, to_cancel
 from recovery.storage.settings import is_service
-
-RETRY_BATCH: Final = 200
-"""A retry copies its payload, which can have a mebibyte."""
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
@@ -107,8 +104,7 @@ def cancel(
         if task_id is not None:
             names = named(queue, task_id, dry_run=dry_run)
         else:
-            states = [wanted.state] if wanted.state else TASK_OPEN
-            names = message_ids(task for state in states for task in found(queue, replace(wanted, state=state)))
+            names = message_ids(to_cancel(queue, wanted))
             confirm(f"{counted(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
 
         def end(batch: Sequence[str]) -> Lines:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import asdict, replace
 from typing import Annotated
 
@@ -30,7 +29,8 @@ from recovery.model.labels import label, requests_of
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
 from recovery.model.suggestions import for_this_database
 from recovery.operations.explain import ago
-from recovery.operations.listing import children_by_parent
+from recovery.operations.listing import children_by_parent, cost_usd
+from recovery.queue.selection import found
 
 
 @with_filter
@@ -92,13 +92,6 @@ def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) ->
         print(whole if cell_len(whole) <= width() else "\n".join([line, *map(cut, remarks)]))
 
 
-def found(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
-    """Yield all tasks that fit and were not retried, the newest first."""
-    while page := queue.tasks(**wanted.arguments(), after=after):
-        yield from (task for task in page if task.retried_as is None)
-        after = page[-1]
-
-
 def show(
     *,
     task_id: TaskId,
@@ -158,8 +151,7 @@ def tree(tasks: list[Task]) -> list[str]:
         task, indent, branch = stack.pop()
         name = f"retry of {task.retry_of[:8]}" if task.retry_of else task.task_id[:ID_CHARACTERS]
         seconds = (task.ended_at or time.time()) - task.received_at
-        cost = task.result.get("cost_usd") if isinstance(task.result, dict) else None
-        dollars = f"${cost:.2f}" if cost and type(cost) in (int, float) else ""
+        dollars = f"${cost:.2f}" if (cost := cost_usd(task)) else ""
         rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, repr(label(task))))
         indent += {"": "", "├─ ": "│  ", "└─ ": "   "}[branch]
         children = reversed(below.get(task.task_id, []))

@@ -22,6 +22,7 @@ from recovery.storage.schema import Tables, in_state, is_running
 from recovery.storage.settings import Settings
 
 PAGE_MAX: Final = 1_000
+COST_USD_MAX: Final = 1e9
 MATCHES_MAX: Final = 10
 ID_CHARACTERS_MIN: Final = 8
 
@@ -131,6 +132,12 @@ def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
         parent = task.retry_of or task.parent
         children[parent if parent in ids else None].append(task)
     return dict(children)
+
+
+def cost_usd(task: Task) -> float:
+    """Return the cost that a task's result reports, or 0 if it has none that could be true."""
+    cost: Any = task.result.get("cost_usd") if isinstance(task.result, dict) else None
+    return float(cost) if type(cost) in (int, float) and 0 < cost < COST_USD_MAX else 0.0
 
 
 def find_task(connection: sa.Connection, settings: Settings, text: object) -> str:
