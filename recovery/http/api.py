@@ -18,7 +18,7 @@ from starlette.routing import Route
 from recovery.compat.fields import current_dict, current_fields
 from recovery.errors import RecoveryError
 from recovery.http.exchange import pauses_of, run_exchange
-from recovery.http.openapi import document
+from recovery.http.openapi import ENDPOINTS, document
 from recovery.http.problems import UNKNOWN, Answer, Problem, problem_of
 from recovery.http.requests import (
     BODY_BYTES_MAX,
@@ -35,8 +35,6 @@ from recovery.http.requests import (
 )
 from recovery.http.service import (
     Service,
-    actor,
-    check_may_send,
     check_may_work,
     checked_visible,
     remember,
@@ -50,7 +48,6 @@ from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
 from recovery.queue.waking import AsyncAlarm, Wake, Watching
 from recovery.remote.protocol import FIRST_ROUTES, PROTOCOL, PROTOCOL_HEADER, Shape, is_first_client, trim_to_shape
-from recovery.repositories.inbox import EXPIRES_IN
 from recovery.worker import NOTE_SECONDS
 
 R = TypeVar("R")
@@ -76,11 +73,12 @@ class Api:
 
     def routes(self) -> list[Route]:
         """Return all routes. Each has to be in the description."""
-        works: dict[str, dict[str, Work]] = {
+        works: dict[str, dict[str, Work]] = {}
+        for endpoint in ENDPOINTS:
+            works.setdefault(endpoint.path, {})[endpoint.method] = partial(endpoint.answer, self._service)
+        works |= {
             "/token": {"GET": self.show_token},
             "/tasks": {"GET": self.list_tasks, "POST": self.send},
-            "/tasks/{task}/cancel": {"POST": self.cancel},
-            "/tasks/{task}/retry": {"POST": self.retry},
             "/tasks/{task}": {"GET": self.show},  # Names can have slashes, so this also matches what is above.
             "/explanations/{task}": {"GET": self.explain},
             "/queues": {"GET": self.list_queues},
@@ -217,22 +215,6 @@ class Api:
         task = await self._service.find_visible(request.path_params["task"], access)
         explanation = await self._call(self._service.queue.explain, task.task_id)
         return Answer(current_dict(explanation) | {"task": shown(task)})
-
-    async def cancel(self, request: Request, access: Access) -> Response:
-        """Cancel an open task."""
-        task = await self._service.find_visible(request.path_params["task"], access)
-        why = member(await read_json(request, {}), "why", str, None)
-        done = await self._call(self._service.queue.cancel, task.task_id, by=actor(access), why=why)
-        return Answer({"task": task.task_id, "cancelled": done})
-
-    async def retry(self, request: Request, access: Access) -> Response:
-        """Run a task again that failed, was cancelled or has expired."""
-        task = await self._service.find_visible(request.path_params["task"], access)
-        check_may_send(task, access)
-        body = await read_json(request, {})
-        options = {"why": member(body, "why", str, None), "expires_in": body.get("expires_in", EXPIRES_IN)}
-        ack = await self._call(self._service.queue.retry, task.task_id, by=actor(access), **options)
-        return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 
     async def list_queues(self, request: Request, access: Access) -> Response:
         """Count the tasks of the queues on which the principal works, or of all for an operator."""

@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
-from dataclasses import is_dataclass
-from types import UnionType
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final
 
-from recovery.compat.fields import current_fields
+from recovery.http import interventions
+from recovery.http.describing import (
+    BOOLEAN,
+    INTEGER,
+    KEY,
+    NUMBER,
+    OPTIONS,
+    PAYLOAD,
+    TASK,
+    TEXT,
+    content,
+    fields,
+    list_of,
+    meaning,
+    one_or_list,
+    operation,
+    parameter,
+    ref,
+    schema_of,
+)
 from recovery.http.requests import WAIT_SECONDS_MAX
-from recovery.model import options
 from recovery.model.exchange import Action, Exchanged
-from recovery.model.fields import TEXT_KEY
 from recovery.model.filters import CRITERIA
 from recovery.model.messages import Access, Claim, QueueStatus, Task
 from recovery.model.states import TASK_STATES
@@ -18,18 +33,8 @@ from recovery.model.validation import BATCH_MAX
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 
-TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
-TEXT: Final = {"type": "string"}
-KEY: Final = TEXT_KEY.schema
-"""The name of something, or its id."""
-NUMBER: Final = {"type": "number"}
-BOOLEAN: Final = {"type": "boolean"}
-INTEGER: Final = {"type": "integer"}
-PAYLOAD: Final = {"type": "object", "description": "What the worker gets."}
-OPTIONS: Final[dict[str, dict[str, Any]]] = {
-    **{name: spec.rule.schema | {"description": spec.description} for name, spec in options.OPTIONS.items()},
-    "reply_to": {"type": ["string", "null"], "description": "null: nobody gets a reply, and you ask for the result."},
-}
+ENDPOINTS: Final = (*interventions.ENDPOINTS,)
+"""The routes that are declared in modules of their own."""
 PROBLEMS: Final = {
     "400": "The body is not JSON.",
     "401": "The token is missing, unknown, revoked or expired.",
@@ -40,29 +45,6 @@ PROBLEMS: Final = {
     "422": "A field breaks a rule.",
     "503": "The database does not answer, or the outcome is unknown. Send the same request again.",
 }
-MEANINGS: Final = {
-    "task": "The id.",
-    "reason": "Why it was not done.",
-    "last_error": "What went wrong in the last attempt.",
-    "deadline": "When it expires.",
-    "available_at": "When it can be claimed.",
-    "owner": "Who has claimed it last.",
-    "fence": "The number of the claim. Each later claim has a higher one.",
-    "lease_until": "When the claim ends, unless it is renewed.",
-    "attempt": "The number of this attempt, from 1.",
-    "hops": "How many agents it came through.",
-    "checkpoint": "What earlier attempts have stored.",
-    "retry_of": "The task that it retries.",
-    "retried_as": "The task that retries it.",
-    "parent": "The task from which it was sent.",
-    "root": "The first task of its chain.",
-    "waiting": "Tasks that can be claimed now.",
-    "later": "Tasks that can only be claimed later.",
-    "oldest_at": "When the oldest waiting task became claimable.",
-    "paused": "Who has paused it, and why.",
-    "next": "What happens next.",
-}
-"""Of fields whose name does not say it."""
 LIMIT: Final = "By default, 100. A page has fewer if the tasks are large. The last one is empty."
 USED: Final = {"task_id": KEY, "owner": KEY, "fence": {"type": "integer"}}
 STATE: Final = {"state": {"enum": list(TASK_STATES)}}
@@ -93,30 +75,6 @@ USES: Final[dict[str, tuple[str, dict[str, Any]]]] = {
         {"began": BOOLEAN | {"description": "false: the work has never begun."}} | DELAY,
     ),
 }
-
-
-def schema_of(kind: Any) -> dict[str, Any]:
-    """Describe a type of Python as it stands in JSON."""
-    if is_dataclass(kind):
-        hints = get_type_hints(kind)
-        return fields({name: schema_of(hints[name]) | meaning(name) for name in current_fields(kind)})
-    if get_origin(kind) is UnionType:
-        schemas = [schema_of(each) for each in get_args(kind)]
-        is_simple = all(schema.keys() == {"type"} for schema in schemas)
-        return {"type": [schema["type"] for schema in schemas]} if is_simple else {"anyOf": schemas}
-    if get_origin(kind) is tuple:
-        return {"type": "array", "items": schema_of(get_args(kind)[0])}
-    return {} if kind is Any else {"type": TYPES[kind]}
-
-
-def meaning(name: str) -> dict[str, str]:
-    """Say what a field means."""
-    return {"description": MEANINGS[name]} if name in MEANINGS else {}
-
-
-def fields(properties: dict[str, Any], optional: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Describe an object."""
-    return {"type": "object", "required": list(properties), "properties": properties | (optional or {})}
 
 
 def schemas() -> dict[str, Any]:
@@ -182,46 +140,8 @@ def exchange_schemas() -> dict[str, Any]:
     }
 
 
-def ref(name: str) -> dict[str, Any]:
-    """Name a schema."""
-    return {"$ref": f"#/components/schemas/{name}"}
-
-
-def list_of(name: str) -> dict[str, Any]:
-    """Describe a list of what has a name."""
-    return {"type": "array", "items": ref(name)}
-
-
-def operation(
-    summary: str, answers: dict[str, Any], body: Any = None, parameters: tuple[dict[str, Any], ...] = ()
-) -> dict[str, Any]:
-    """Describe what one route does."""
-    responses = {status: {"description": text} | content(schema) for status, (text, schema) in answers.items()}
-    responses["default"] = {"$ref": "#/components/responses/Problem"}
-    described: dict[str, Any] = {"summary": summary, "responses": responses, "parameters": list(parameters)}
-    return described | ({"requestBody": {"required": bool(body.get("required", True))} | content(body)} if body else {})
-
-
-def content(schema: Any, kind: str = "application/json") -> dict[str, Any]:
-    """Describe a body."""
-    return {} if schema is None else {"content": {kind: {"schema": schema}}}
-
-
-def one_or_list(schema: Any) -> dict[str, Any]:
-    """Describe one, or a list."""
-    return {"oneOf": [schema, {"type": "array", "items": schema, "minItems": 1, "maxItems": BATCH_MAX}]}
-
-
-def parameter(name: str, text: str = "", schema: Any = KEY, place: str = "query") -> dict[str, Any]:
-    """Describe a part of the path, or a parameter of the query."""
-    described = {"name": name, "in": place, "schema": schema} | ({"description": text} if text else {})
-    return described | ({"required": True} if place == "path" else {})
-
-
 def paths() -> dict[str, Any]:
     """Describe the routes."""
-    why = fields({}, {"why": TEXT | {"description": "It is recorded."}})
-    task = parameter("task", "The id, its first 8 or more characters, or your message id.", place="path")
     worker = parameter("worker", "The name that it uses for its claims.", place="path")
     queue = parameter("queue", place="path")
     also = parameter("also", "Another queue. It can be repeated: the task that comes first in all of them is claimed.")
@@ -233,7 +153,7 @@ def paths() -> dict[str, Any]:
         parameter("limit", LIMIT, {"type": "integer", "minimum": 1, "maximum": PAGE_MAX}),
         parameter("after", "The last task of the page before."),
     )
-    stored, sent, tasks = ref("Stored"), one_or_list(ref("Stored")), list_of("Task")
+    sent, tasks = one_or_list(ref("Stored")), list_of("Task")
     described = {
         "/tasks": {
             "post": operation(
@@ -253,7 +173,7 @@ def paths() -> dict[str, Any]:
                 "Return a task. With `wait`, return it when it has ended, or its retry.",
                 {"200": ("The task.", ref("Task"))},
                 None,
-                (task, wait),
+                (TASK, wait),
             )
         },
         "/explanations/{task}": {
@@ -261,23 +181,7 @@ def paths() -> dict[str, Any]:
                 "Tell what has happened to a task, and what happens next.",
                 {"200": ("What has happened.", ref("Explanation"))},
                 None,
-                (task,),
-            )
-        },
-        "/tasks/{task}/cancel": {
-            "post": operation(
-                "Cancel a task.",
-                {"200": ("Whether it was open.", fields({"task": TEXT, "cancelled": BOOLEAN}))},
-                why,
-                (task,),
-            )
-        },
-        "/tasks/{task}/retry": {
-            "post": operation(
-                "Run a task again that has failed, was cancelled or has expired.",
-                {"202": ("A new task.", stored), "200": ("It is open already.", stored)},
-                fields({}, why["properties"] | {"expires_in": OPTIONS["expires_in"]}),
-                (task,),
+                (TASK,),
             )
         },
         "/queues": {
@@ -330,6 +234,8 @@ def paths() -> dict[str, Any]:
         answer = fields(USED | {"lease_until": NUMBER}) if verb in ("renew", "resume") else fields(STATE)
         body = fields({"claim": ref("UsedClaim") | {"description": "The object that `claim` has returned."}}, more)
         described[f"/claims/{verb}"] = {"post": operation(summary, {"200": ("It is stored.", answer)}, body)}
+    for endpoint in ENDPOINTS:
+        described.setdefault(endpoint.path, {})[endpoint.method.lower()] = endpoint.description
     return {f"/v1{path}": methods for path, methods in described.items()}
 
 
