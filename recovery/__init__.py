@@ -8,6 +8,7 @@ from recovery.compat.methods import Settlement
 from recovery.errors import (
     BatchFailed,
     Busy,
+    CallFailed,
     CommitUnknown,
     Fenced,
     InvalidEnvelope,
@@ -76,6 +77,7 @@ __all__ = [
     "Backoff",
     "BatchFailed",
     "Busy",
+    "CallFailed",
     "Claim",
     "CommitUnknown",
     "Concern",

@@ -104,6 +104,25 @@ class WrongState(RecoveryError):
     """The task is in a state that does not allow this. Nothing was changed."""
 
 
+class CallFailed(RecoveryError):
+    """A call or question of a handler has ended, and is not done. Uncaught, this fails the handler's task at once.
+
+    `task_id`, `state` and `reason` are those of the call, and `step` is the number of its step.
+    """
+
+    def __init__(
+        self,
+        task_id: str = "",
+        state: str = "failed",
+        reason: str = "",
+        *,
+        step: int | None = None,
+        subject: str = "A call",
+    ) -> None:
+        super().__init__(f"{subject} has ended as {state} (task {task_id[:12]}).")
+        self.task_id, self.state, self.reason, self.step = task_id, state, reason, step
+
+
 class BatchFailed(RecoveryError):
     """A message of a batch was refused. Those before it are stored.
 

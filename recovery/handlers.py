@@ -1,7 +1,8 @@
 """Handlers: the functions that do the work of a task.
 
 A handler is called with the payload and, if it has a parameter `claim`, with the Claim. What it returns is the result
-of the task. If it raises, the attempt has failed. It may be a coroutine function.
+of the task. If it raises, the attempt has failed. It may be a coroutine function. With a parameter `task`, it can take
+steps: see `recovery.worker.Steps`.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ __all__ = [
     "Permanent",
     "Postponed",
     "Stopped",
+    "Suspended",
     "load",
     "raise_if_interrupted",
     "should_stop",
@@ -128,6 +130,10 @@ class Stopped(KeyboardInterrupt):
     """Raised in a handler that must end now. `except Exception` does not catch it."""
 
 
+class Suspended(BaseException):
+    """Raised by a step that ends the run. Let it pass: `except Exception` does not catch it."""
+
+
 def load(name: str) -> Handler:
     """Import the handler `MODULE:FUNCTION`. The module may be in the current folder. Raises Misconfigured."""
     if not all(name.partition(":")):
@@ -146,10 +152,19 @@ def wants_claim(handler: Handler) -> bool:
     try:
         signature = inspect.signature(handler)
         options = {"claim": None} if "claim" in signature.parameters else {}
-        signature.bind(None, **options)
+        signature.bind(None, **options, **({"task": None} if wants_task(handler) else {}))
     except (TypeError, ValueError) as error:
-        raise Misconfigured("A handler is a function of the payload and, if you need it, of `claim`.") from error
+        raise Misconfigured(
+            "A handler is a function of the payload and, if you need them, of `claim` and `task`."
+        ) from error
     return bool(options)
+
+
+def wants_task(handler: Handler) -> bool:
+    """Whether a handler has a parameter `task` that is not the first, and has no default."""
+    _, *others = inspect.signature(handler).parameters.values()
+    named = (one for one in others if one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY))
+    return any(parameter.name == "task" and parameter.default is parameter.empty for parameter in named)
 
 
 def origin(error: BaseException) -> str:

@@ -24,6 +24,7 @@ from recovery.cli.options import ID_CHARACTERS, opened_when_there
 from recovery.cli.terminal import one_line, reserve_output
 from recovery.errors import Misconfigured
 from recovery.model.states import FAILED
+from recovery.model.steps import CALL_PREFIX
 from recovery.model.suggestions import suggested
 from recovery.repositories.inbox import THEN_PREFIX
 from recovery.storage.settings import is_service
@@ -180,9 +181,10 @@ def outcome_json(outcome: Outcome) -> str:
 
 def outcome_text(outcome: Outcome) -> str:
     """What is printed for one task. If it has failed, also how to find out more."""
-    has_own_id = not outcome.message_id.startswith(THEN_PREFIX)
+    has_own_id = not outcome.message_id.startswith((THEN_PREFIX, CALL_PREFIX))
     name = repr(outcome.message_id) if has_own_id else f"{outcome.task_id[:ID_CHARACTERS]} in {outcome.queue!r}"
-    text = f"{outcome.state:<7}  {name}"
+    state = "waits" if outcome.kind is Kind.SUSPENDED else outcome.state
+    text = f"{state:<7}  {name}"
     text += f"  attempt {outcome.attempt}: {one_line(outcome.error)}" if outcome.error else ""
     if outcome.state == FAILED:
         text += f"\n         See: {suggested('show', outcome.task_id[:ID_CHARACTERS])}"

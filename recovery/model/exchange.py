@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from recovery.model.messages import Claim
+from recovery.model.steps import NewStep
 
 LOCKED: Final = "locked"
 """In place of a state: another transaction has the row, so the update has to be sent again."""
@@ -16,19 +17,21 @@ LOST: Final = "lost"
 
 
 class Action(StrEnum):
-    """What an update does: the same as the method of that name."""
+    """What an update does: the same as the method of that name, or store a step that waits."""
 
     RENEW = "renew"
     FINISH = "finish"
     FAIL = "fail"
     RELEASE = "release"
+    SUSPEND = "suspend"
 
 
 @dataclass(slots=True)
 class Update:
     """What to do with one claim. `result` is canonical JSON, and the messages of `then` are checked and encoded.
 
-    `isolate` says that the task's process has died, so that its next attempt must run alone.
+    `isolate` says that the task's process has died, so that its next attempt must run alone. `failed_step` is the
+    number of the step whose failed call the handler has not caught.
     """
 
     claim: Claim
@@ -40,11 +43,13 @@ class Update:
     began: bool = True
     delay: float | None = None
     isolate: bool = False
+    step: NewStep | None = None
+    failed_step: int | None = None
 
 
 @dataclass(slots=True)
 class Updated:
-    """The answer to an update: the task's state, LOCKED, or LOST with the reason."""
+    """The answer to an update: the task's state, LOCKED, or LOST. LOST has a reason, and so has a refused step."""
 
     state: str
     fence: int

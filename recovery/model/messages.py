@@ -11,6 +11,8 @@ from recovery.compat.fields import former_field
 
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
+QUESTION_ATTEMPTS: Final = 0
+"""The `max_attempts` of a question, and of no other task: no worker may attempt it."""
 
 
 class Recipient(Enum):
@@ -179,7 +181,8 @@ class Task:
     """A task as it is stored. Times are seconds since the epoch. `owner` is the worker that claimed it last.
 
     `retry_of` and `retried_as` are the ids of the task that it retries, and of the task that retries it. `parent` is
-    the task from which it was sent, `root` the first task of the chain.
+    the task from which it was sent, `root` the first task of the chain. `caller` is the task that waits for this call
+    or question. The `owner` of a question is who has answered it.
     """
 
     task_id: str
@@ -209,12 +212,18 @@ class Task:
     parent: str | None = None
     root: str | None = None
     traceparent: str | None = field(default=None, repr=False)
+    caller: str | None = None
     principal: str = former_field()
     last_owner: str | None = former_field()
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "principal", self.sender)
         object.__setattr__(self, "last_owner", self.owner)
+
+    @property
+    def is_question(self) -> bool:
+        """Whether this is a question to the person whom `queue` names."""
+        return self.max_attempts == QUESTION_ATTEMPTS
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,7 +332,7 @@ class QueueStatus:
     """The tasks of one queue. `oldest_at` is when the oldest waiting task became claimable.
 
     `waiting` includes tasks whose lease has expired, `later` those that can only be claimed later. `paused` says who
-    has paused the queue, and why.
+    has paused the queue, and why. Tasks that are `suspended`, `asked` or `blocked` are in no other count.
     """
 
     queue: str
@@ -333,3 +342,6 @@ class QueueStatus:
     ended: int
     oldest_at: float | None
     paused: str | None
+    suspended: int = 0
+    asked: int = 0
+    blocked: int = 0

@@ -6,6 +6,9 @@ from typing import Final
 
 PENDING: Final = "pending"
 RUNNING: Final = "running"
+SUSPENDED: Final = "suspended"
+ASKED: Final = "asked"
+BLOCKED: Final = "blocked"
 DONE: Final = "done"
 FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
@@ -18,7 +21,10 @@ DEAD: Final = "dead"
 KEPT: Final = "kept"
 """The result of a task whose sender wants no reply."""
 
-TASK_OPEN: Final = (PENDING, RUNNING)
+TASK_ACTIVE: Final = (PENDING, RUNNING)
+TASK_PARKED: Final = (SUSPENDED, ASKED, BLOCKED)
+"""Open, and never claimed: such a task waits for its calls, for an answer, or for its key."""
+TASK_OPEN: Final = TASK_ACTIVE + TASK_PARKED
 TASK_ENDED: Final = (DONE, FAILED, CANCELLED, EXPIRED, HOP_LIMIT)
 TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)
 """The ends that nobody has asked for."""
@@ -33,6 +39,7 @@ HOPS_REACHED: Final = "hop budget reached"
 CHAIN_REACHED: Final = "chain budget reached"
 ATTEMPTS_EXHAUSTED: Final = "attempts exhausted"
 CANCELLED_BY_SCHEDULER: Final = "cancelled by scheduler"
+CALLER_ENDED: Final = "its caller has ended"
 LEASE_EXPIRED: Final = "lease expired"
 RELEASED: Final = "released"
 RESUMED: Final = "resumed"

@@ -105,7 +105,7 @@ def count(connection: sa.Connection, settings: Settings) -> Counts:
     tasks[states.RUNNING] = tasks.get(states.RUNNING, 0) - lost
     return Counts(
         received=sum(tasks.values()),
-        open={state: tasks.get(state, 0) for state in states.TASK_OPEN},
+        open={state: tasks.get(state, 0) for state in states.TASK_OPEN if state in tasks},
         ended={state: tasks.get(state, 0) for state in states.TASK_ENDED},
         delivery={state: replies.get(state, 0) for state in states.REPLY_STATES},
     )

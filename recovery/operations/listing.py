@@ -18,7 +18,7 @@ from recovery.model.validation import is_text_key
 from recovery.repositories import TaskRepository, WorkerRepository
 from recovery.repositories.task_rows import as_task, stored_tasks
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import Tables, in_state, is_running
+from recovery.storage.schema import Tables, in_state, is_parked, is_running
 from recovery.storage.settings import Settings
 
 PAGE_MAX: Final = 1_000
@@ -77,6 +77,8 @@ def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
     is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
     if state == states.RETRYING:
         return in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
+    if state in states.TASK_PARKED:
+        return is_parked(tasks, state)
     if state == states.PENDING:
         return in_state(tasks, state) | is_lost
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
@@ -101,12 +103,13 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
         count.filter(is_waiting).label("waiting"),
         sa.func.min(tasks.c.available_at).filter(is_waiting).label("oldest_at"),
     )
-    rows = repository.execute(counted.where(in_state(tasks, *states.TASK_OPEN)).group_by(tasks.c.queue))
+    rows = repository.execute(counted.where(in_state(tasks, *states.TASK_ACTIVE)).group_by(tasks.c.queue))
     queues = {row.queue: row for row in rows}
-    totals = {name: row.open for name, row in queues.items()}
+    parked = _parked_counts(connection, tasks)
+    ended: dict[str, int] = {}
     if with_ended:
-        of_all = sa.select(tasks.c.queue, count).group_by(tasks.c.queue)
-        totals = {row[0]: row[1] for row in connection.execute(of_all)}
+        of_all = sa.select(tasks.c.queue, sa.func.count(tasks.c.ended_at)).group_by(tasks.c.queue)
+        ended = {row[0]: row[1] for row in connection.execute(of_all)}
     paused = WorkerRepository(connection, settings).pauses()
     return [
         QueueStatus(
@@ -114,12 +117,22 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
             waiting=row.waiting if row else 0,
             later=row.open - row.running - row.waiting if row else 0,
             running=row.running if row else 0,
-            ended=totals.get(name, 0) - (row.open if row else 0),
+            ended=ended.get(name, 0),
             oldest_at=row.oldest_at if row else None,
             paused=paused.get(name),
+            **parked.get(name, {}),
         )
-        for name, row in ((name, queues.get(name)) for name in sorted({*totals, *paused}))
+        for name, row in ((name, queues.get(name)) for name in sorted({*queues, *parked, *ended, *paused}))
     ]
+
+
+def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict[str, int]]:
+    """Count the parked tasks by queue and state."""
+    counted = sa.select(tasks.c.queue, tasks.c.state, sa.func.count()).where(in_state(tasks, *states.TASK_PARKED))
+    counts: dict[str, dict[str, int]] = {}
+    for row in connection.execute(counted.group_by(tasks.c.queue, tasks.c.state)):
+        counts.setdefault(row.queue, {})[row.state] = row[2]
+    return counts
 
 
 def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:

@@ -51,6 +51,8 @@ class AsyncMethods(Awaiting, FormerQuiet):
     finish_batch = awaited(Methods.finish_batch)
     fail = awaited(Methods.fail)
     release = awaited(Methods.release)
+    questions = awaited(Methods.questions)
+    answer = awaited(Methods.answer)
     cancel = awaited(Methods.cancel)
     retry = awaited(Methods.retry)
     retry_batch = awaited(Methods.retry_batch)

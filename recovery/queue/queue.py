@@ -27,6 +27,7 @@ from recovery.model.messages import (
 )
 from recovery.model.validation import checked_names, checked_seconds
 from recovery.operations import maintenance
+from recovery.operations.sweep import sweep
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.joining import AsyncBind, AsyncJoined, Bind, is_async, joined
@@ -184,12 +185,16 @@ class Queue(Database, Methods, HasSession):
     def reconcile(self) -> Reconciled:
         """Update all tasks and replies whose lease has expired or whose deadline has passed, one transaction each.
 
-        Workers and dispatchers do this too, before each claim.
+        Workers and dispatchers do this too, before each claim. It also runs the sweep of clause 11.9.
         """
         unsettled: list[Unsettled] = []
         tasks = self._update_overdue(TaskRepository, unsettled)
         replies = self._update_overdue(OutboxRepository, unsettled)
+        self._sweep()
         return Reconciled(tasks, replies, tuple(unsettled))
+
+    def _sweep(self) -> None:
+        sweep(self._transactions, self.settings)
 
     def _update_overdue(self, repository: type[LeaseRepository], unsettled: list[Unsettled]) -> int:
         def update(connection: sa.Connection) -> bool:

@@ -68,6 +68,8 @@ class TaskRepository(Repository):
     finish_and_claim = _offered(Methods.finish_and_claim)
     fail = _offered(Methods.fail)
     release = _offered(Methods.release)
+    questions = _offered(Methods.questions)
+    answer = _offered(Methods.answer)
     cancel = _offered(Methods.cancel)
     retry = _offered(Methods.retry)
     task = _offered(Methods.task)

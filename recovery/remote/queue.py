@@ -183,28 +183,48 @@ class RemoteQueue(Queue):
         }
         return from_json(Exchanged, self._call("POST", "/exchanges", body))
 
+    def _sweep(self) -> None:
+        """The service does this."""
+
     def _use(self, verb: str, claim: Claim, *, repeatable: bool = False, **more: Any) -> Any:
         body = {"claim": _claim_body(claim), **more}
         return self._call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
-    def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
+    def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
+        options: dict[str, Any] = {"chain": True} if chain else {}
+        options |= {} if why is None else {"why": safe_text(why)}
         try:
-            return bool(self._act("cancel", task_id, by, {} if why is None else {"why": safe_text(why)})["cancelled"])
+            return bool(self._act("cancel", task_id, by, options)["cancelled"])
         except NotFound:
             return False
 
-    def retry(self, task_id: str, by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN) -> Ack:
+    def retry(
+        self,
+        task_id: str,
+        by: Actor = None,
+        why: str | None = None,
+        *,
+        expires_in: float = EXPIRES_IN,
+        from_start: bool = False,
+    ) -> Ack:
         options = {"expires_in": checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)}
+        options |= {"from_start": True} if from_start else {}
         answer = self._act("retry", task_id, by, options | ({} if why is None else {"why": safe_text(why)}))
         return Ack(STORED, answer["task"], answer["duplicate"])
 
     def retry_batch(
-        self, task_ids: Iterable[str], by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN
+        self,
+        task_ids: Iterable[str],
+        by: Actor = None,
+        why: str | None = None,
+        *,
+        expires_in: float = EXPIRES_IN,
+        from_start: bool = False,
     ) -> list[Ack | RecoveryError]:
         outcomes: list[Ack | RecoveryError] = []
         for task_id in list(limited(task_ids, "task_ids")):
             try:
-                outcomes.append(self.retry(task_id, by, why, expires_in=expires_in))
+                outcomes.append(self.retry(task_id, by, why, expires_in=expires_in, from_start=from_start))
             except (NotFound, WrongState) as error:
                 outcomes.append(error)
         return outcomes

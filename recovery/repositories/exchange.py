@@ -1,4 +1,4 @@
-"""A worker's exchange (clause 4.12). It never waits for a row, so one task cannot hold up the others."""
+"""A worker's exchange (clause 4.12). It never waits for a claimed row, so one task cannot hold up the others."""
 
 from __future__ import annotations
 
@@ -8,20 +8,27 @@ from typing import Any, Final
 from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Update, Updated
 from recovery.model.messages import Claim
+from recovery.model.steps import NewStep
 from recovery.model.validation import checked_text
-from recovery.repositories.tasks import TaskRepository
+from recovery.repositories.steps import StepRefused, StepRepository
 
 DRAIN_AFTER_SECONDS: Final = 10.0
 """How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
 
 
-class ExchangeRepository(TaskRepository):
+class ExchangeRepository(StepRepository):
     """Applies the updates of a worker, and claims its next tasks."""
+
+    _callers: set[int] | None = None
+    """Those of the calls that the updates have ended so far. They are woken together, to keep the order of locks."""
 
     def exchange(self, exchange: Exchange) -> Exchanged:
         """Apply all updates, then claim."""
         owner = checked_text(exchange.owner, "owner")
+        self._callers = callers = set[int]()
         updated = self._apply_all(exchange.updates)
+        self._callers = None
+        self._wake(callers)
         if exchange.isolated_from and (rows := self.lock_isolated(exchange.isolated_from)):
             if exchange.is_idle:
                 return Exchanged(updated, tuple(self.claim_locked(rows, owner)), is_isolated=True)
@@ -31,6 +38,12 @@ class ExchangeRepository(TaskRepository):
         for demand in exchange.demands:
             claims += self.claim_batch(owner, demand.limit, demand.queues, with_isolated=False)
         return Exchanged(updated, tuple(claims))
+
+    def _wake(self, callers: set[int]) -> None:
+        if self._callers is not None:
+            self._callers |= callers
+        elif callers:
+            super()._wake(callers)
 
     def _apply_all(self, updates: Sequence[Update]) -> tuple[Updated, ...]:
         """Renewals and results are the usual updates, and share their statements."""
@@ -43,7 +56,7 @@ class ExchangeRepository(TaskRepository):
             claim = update.claim
             row: Any = rows.get(claim.task_id)
             if self.refusal(row, claim) is not None:
-                row = self._resume_or_answer(row or unlocked.get(claim.task_id), claim, is_locked=row is not None)
+                row = self._resume_or_answer(row or unlocked.get(claim.task_id), update, is_locked=row is not None)
             if isinstance(row, Updated):
                 answers.append(row)
             elif update.action is Action.FINISH:
@@ -54,25 +67,43 @@ class ExchangeRepository(TaskRepository):
             elif update.action is Action.RENEW:
                 renewed.append(row)
                 answers.append(Updated(states.RUNNING, row.fence, lease_until))
+            elif update.action is Action.SUSPEND and update.step is not None:
+                answers.append(self._suspend(row, update.step))
             else:
                 answers.append(Updated(self._end_attempt(row, update), row.fence))
         self.update(self.table, renewed, lease_until=lease_until)
         self._end(states.DONE, finished)
         return tuple(answers)
 
-    def _resume_or_answer(self, row: Any, claim: Claim, *, is_locked: bool) -> Any:
+    def _resume_or_answer(self, row: Any, update: Update, *, is_locked: bool) -> Any:
         """Return the row of a resumed claim, or the answer. Done and lost are final, so they need no lock."""
+        claim = update.claim
         if row is not None and row.state == states.DONE and self.is_last_attempt(row, claim):
             return Updated(states.DONE, row.fence)  # By its handler, or by an exchange whose answer was lost.
         if (reason := self._resume_refusal(row, claim)) is not None:
+            if update.step is not None and row is not None and self._has_suspended(row, claim, update.step):
+                return Updated(row.state, row.fence)
             return Updated(LOST, claim.fence, reason=reason)
         if not is_locked:
             return Updated(LOCKED, claim.fence)
         self.resume_row(row)
         return self.lock([claim.task_id])[claim.task_id]
 
+    def _has_suspended(self, row: Any, claim: Claim, step: NewStep) -> bool:
+        """Whether an exchange whose answer was lost has stored this step."""
+        is_last = row.state in states.TASK_OPEN and (row.owner, row.fence) == (claim.owner, claim.fence)
+        return is_last and step.repeats(self.items(row.number, step.number))
+
+    def _suspend(self, row: Any, step: NewStep) -> Updated:
+        try:
+            return Updated(self.suspend(row, step), row.fence)
+        except StepRefused as refusal:
+            return Updated(self._end_with_reason(states.FAILED, [row], str(refusal)), row.fence, reason=str(refusal))
+
     def _end_attempt(self, row: Any, update: Update) -> str:
         common: dict[str, Any] = {"delay": update.delay, "isolated_at": row.now if update.isolate else None}
         if update.action is Action.FAIL:
+            if update.failed_step is not None and not update.retryable:
+                self.delete_steps_after(row, update.failed_step)
             return self.fail_row(row, update.reason or "no reason given", retryable=update.retryable, **common)
         return self.release_row(row, update.reason or states.RELEASED, began=update.began, **common)

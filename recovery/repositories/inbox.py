@@ -16,7 +16,16 @@ from recovery.model import states
 from recovery.model.canonical import canonical_json, fingerprint, retry_id, retry_message_id
 from recovery.model.canonical import task_id as make_task_id
 from recovery.model.conversion import is_model
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Envelope, Message, Payload
+from recovery.model.messages import (
+    DEFAULT_QUEUE,
+    QUESTION_ATTEMPTS,
+    SENDER,
+    Ack,
+    AuthContext,
+    Envelope,
+    Message,
+    Payload,
+)
 from recovery.model.options import EXPIRES_IN as EXPIRES_IN
 from recovery.model.options import EXPIRES_IN_MAX as EXPIRES_IN_MAX
 from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
@@ -28,6 +37,7 @@ from recovery.repositories.outbox import OutboxRepository
 from recovery.storage import topics
 from recovery.storage.backends.sql import server_time
 from recovery.storage.clock import host_time
+from recovery.storage.schema import Tables
 from recovery.storage.settings import Settings
 
 STORED: Final = "stored"
@@ -49,6 +59,8 @@ class NewMessage(Options):
     reply_to: str | None
     parent: Any = field(default=None, repr=False)
     """The row of the task from which this message was sent, or that it retries."""
+    caller: Any = field(default=None, repr=False)
+    """The row of the task that waits for this one."""
     is_retry: bool = False
     inherits_recipient: bool = False
     """Whether the reply goes to whoever gets that of the parent (clause 6.4)."""
@@ -64,7 +76,8 @@ class NewMessage(Options):
     def times(self, now: float) -> tuple[float, float]:
         """Return when the task can be claimed, and its deadline (clause 2.12). `now` is the time of receipt."""
         available_at = now + self.delay if self.run_at is None else max(now, self.run_at)
-        return available_at, available_at + self.expires_in if self.deadline is None else self.deadline
+        deadline = available_at + self.expires_in if self.deadline is None else self.deadline
+        return available_at, deadline if self.caller is None else min(deadline, self.caller.deadline)
 
 
 class InboxRepository(Repository):
@@ -99,7 +112,7 @@ class InboxRepository(Repository):
         tasks, replies = [], []
         too_many = self._beyond_budget(messages)
         for number, message in messages:
-            state, reason = states.PENDING, None
+            state, reason = states.ASKED if message.max_attempts == QUESTION_ATTEMPTS else states.PENDING, None
             available_at, deadline = message.times(now)
             if deadline <= available_at:
                 state, reason = states.EXPIRED, states.DEADLINE_REACHED
@@ -117,6 +130,7 @@ class InboxRepository(Repository):
                     "received_at": now,
                     "deadline": deadline,
                     "reply_to": message.reply_to,
+                    "caller": None if message.caller is None else message.caller.number,
                     "state": state,
                     "available_at": available_at,
                     "ended_at": None if reason is None else now,
@@ -129,18 +143,17 @@ class InboxRepository(Repository):
 
     def _beyond_budget(self, messages: Sequence[tuple[int, NewMessage]]) -> set[int]:
         """Return the numbers of new messages for which their chain has no room (clause 6.2)."""
-        inbox, journal, most = self.tables.inbox, self.tables.journal, self.settings.chain_tasks_max
         beyond: set[int] = set()
-        children = [message for _, message in messages if message.parent is not None and not message.is_retry]
+        # The step of a call has looked for room already.
+        children = [one for _, one in messages if one.parent is not None and not one.is_retry and one.caller is None]
         for root in {message.place()["root"] for message in children}:
-            renewed = sa.select(sa.func.max(journal.c.fence)).where(
-                journal.c.number == root, journal.c.subject == BUDGET
-            )
-            first = sa.func.coalesce(renewed.scalar_subquery(), 0)  # This task, or the root, counts too.
-            # With "+ 0", the database finds the rows by their root, and not by their numbers.
-            later = sa.select(inbox.c.number).where(inbox.c.root == root, inbox.c.number + 0 > first)
-            beyond.update(self.connection.execute(later.order_by(inbox.c.number + 0).offset(most - 1)).scalars())
+            later = _in_budget(self.tables).order_by(self.tables.inbox.c.number + 0)
+            beyond.update(self.execute(later.offset(self.settings.chain_tasks_max - 1), root=root).scalars())
         return beyond
+
+    def room_in_chain(self, root: int) -> int:
+        """Return how many more tasks the chain of a root may have."""
+        return self.settings.chain_tasks_max - 1 - len(self.execute(_in_budget(self.tables), root=root).all())
 
     def _check_duplicates(self, messages: Sequence[NewMessage]) -> None:
         """Compare messages with those that are stored under the same ids."""
@@ -157,6 +170,16 @@ class InboxRepository(Repository):
             if message.task_id not in fingerprints:
                 raise StatementFailed("A message was deleted while it was received again. Send it once more.")
             _check_same(fingerprints[message.task_id], message)
+
+
+@cache
+def _in_budget(tables: Tables) -> sa.Select[Any]:
+    """Select the tasks that count against the budget of the chain `:root`."""
+    inbox, journal, root = tables.inbox, tables.journal, sa.bindparam("root", type_=sa.BigInteger)
+    renewed = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == root, journal.c.subject == BUDGET)
+    first = sa.func.coalesce(renewed.scalar_subquery(), 0)  # This task, or the root, counts too.
+    # With "+ 0", the database finds the rows by their root, and not by their numbers.
+    return sa.select(inbox.c.number).where(inbox.c.root == root, inbox.c.number + 0 > first)
 
 
 @cache

@@ -37,6 +37,9 @@ class Kind(StrEnum):
     RELEASED = "released"
     LEASE_EXPIRED = "lease_expired"
     RESUMED = "resumed"
+    SUSPENDED = "suspended"
+    SLEPT = "slept"
+    """A step has left the task pending: a sleep, or calls that had all ended."""
 
 
 KIND_BY_REASON: Final = {

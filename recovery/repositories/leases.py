@@ -28,7 +28,7 @@ OVERDUE_MAX: Final = 100
 """How many overdue rows a claim updates first (clause 3.6)."""
 DECISIVE: Final = (
     "number", "state", "fence", "owner", "attempts", "claimed_at", "lease_until",
-    "queue", "max_attempts", "deadline", "reply_to", "resumes",  # of tasks
+    "queue", "max_attempts", "deadline", "reply_to", "resumes", "caller",  # of tasks
     "failing_since", "ended_at", "last_error",  # of replies
 )  # fmt: skip
 """The columns that decide what may happen to a row."""
@@ -43,7 +43,7 @@ class LeaseRepository(Repository):
     claimable: sa.Select[Any]
     """Locks the rows that can be claimed now: see `claimable_rows`."""
     open_states: tuple[str, ...]
-    """The states in which a row can be overdue."""
+    """The states of the index of overdue rows. Parked tasks have an index of their own."""
 
     def is_late(self, row: Any) -> bool:
         """Whether the deadline of an open row has passed."""
@@ -105,8 +105,10 @@ class LeaseRepository(Repository):
             return  # As for nearly every poll of an idle worker.
         try:
             with self.connection.begin_nested():
-                overdue = _lock_overdue(self.table, self.open_states)
-                self.update_overdue(self.execute(overdue, limit=OVERDUE_MAX).all())
+                rows: list[Any] = []
+                for overdue in _lock_overdue(self.table, self.open_states):
+                    rows += self.execute(overdue, limit=OVERDUE_MAX - len(rows))
+                self.update_overdue(rows)
         except Exception as error:
             if self.connection.invalidated or not backends.is_database_error(error):
                 raise
@@ -137,9 +139,9 @@ class LeaseRepository(Repository):
     def overdue_ids(self) -> Sequence[str]:
         """Return the task ids of all overdue rows."""
         inbox = self.tables.inbox
-        task_ids = sa.select(sa.select(inbox.c.task_id).where(inbox.c.number == self.table.c.number).scalar_subquery())
-        overdue = task_ids.where(is_overdue(self.table, self.open_states))
-        return self.execute(overdue.order_by(overdue_at(self.table))).scalars().all()
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == self.table.c.number).scalar_subquery()
+        queries = _overdue(self.table, self.open_states, task_id)
+        return [row[0] for overdue in queries for row in self.execute(overdue)]
 
     def update_if_overdue(self, task_id: str) -> bool:
         """Update one row, and say whether it was overdue."""
@@ -167,27 +169,38 @@ def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bo
     message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
     if is_one:
-        rows = sa.select(*message, *_decisive(table)).join(table, is_its).where(is_wanted)
+        rows = sa.select(*message, *decisive_columns(table)).join(table, is_its).where(is_wanted)
     else:  # Without a join: see `is_any`.
         needed = message[:1] if skip_locked else message  # Each costs a lookup, and an exchange names no message.
         ids = [sa.select(column).where(is_its).label(column.name) for column in needed]
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
-        rows = sa.select(*ids, *_decisive(table)).where(is_any(table.c.number, numbers))
+        rows = sa.select(*ids, *decisive_columns(table)).where(is_any(table.c.number, numbers))
     # In one order, so that two batches never wait for each other.
-    return _with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True, skip_locked=skip_locked))
+    return with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True, skip_locked=skip_locked))
 
 
 @cache
-def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[Any]:
+def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> list[sa.Select[Any]]:
     """Lock the rows that are overdue for longest. Those that others have locked are left to them."""
-    rows = sa.select(*_decisive(table)).where(is_overdue(table, open_states)).order_by(overdue_at(table))
-    rows = rows.limit(sa.bindparam("limit", type_=sa.Integer))
-    return _with_time(rows.with_for_update(key_share=True, skip_locked=True))
+    limit = sa.bindparam("limit", type_=sa.Integer)
+    queries = _overdue(table, open_states, *decisive_columns(table))
+    return [with_time(rows.limit(limit).with_for_update(key_share=True, skip_locked=True)) for rows in queries]
 
 
 @cache
 def _any_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[Any]:
-    return sa.select(table.c.number).where(is_overdue(table, open_states)).order_by(overdue_at(table)).limit(1)
+    firsts = (rows.limit(1).scalar_subquery() for rows in _overdue(table, open_states, table.c.number))
+    return sa.select(sa.literal_column("1")).where(sa.or_(*(first.is_not(None) for first in firsts)))
+
+
+def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnElement[Any]) -> list[sa.Select[Any]]:
+    """Select the overdue rows: one query for each index that has some."""
+    rows = sa.select(*columns).correlate(None)
+    queries = [rows.where(is_overdue(table, open_states)).order_by(overdue_at(table))]
+    if "deadline" in table.c:
+        is_late = in_state(table, *states.TASK_PARKED) & (table.c.deadline <= NOW_ONCE)
+        queries.append(rows.where(is_late).order_by(table.c.deadline))
+    return queries
 
 
 def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElement[bool]:
@@ -195,11 +208,12 @@ def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElemen
     return in_state(table, *open_states) & (overdue_at(table) <= NOW_ONCE)
 
 
-def _decisive(table: sa.Table) -> list[sa.Column[Any]]:
+def decisive_columns(table: sa.Table) -> list[sa.Column[Any]]:
+    """Return those of a table's columns that a locked row has."""
     return [table.c[name] for name in DECISIVE if name in table.c]
 
 
-def _with_time(rows: sa.Select[Any]) -> sa.Select[Any]:
+def with_time(rows: sa.Select[Any]) -> sa.Select[Any]:
     """Add the time to locked rows. An outer query reads it after the lock."""
     return sa.select(rows.subquery("locked"), NOW.label("now"))
 
@@ -214,7 +228,7 @@ def claimable_rows(
 
     Without `:even_if_overdue`, there are none while any row is overdue.
     """
-    any_overdue = sa.exists(sa.select(table.c.number).where(is_overdue(table, open_states)).correlate(None))
+    any_overdue = sa.or_(*(sa.exists(rows.order_by(None)) for rows in _overdue(table, open_states, table.c.number)))
     rows = sa.select(*table.c).where(
         in_state(table, states.PENDING),
         *conditions,

@@ -62,7 +62,8 @@ class OldRepository(TaskRepository):
             outbox = self.tables.outbox
             fences = sa.select(sa.func.max(outbox.c.fence)).where(is_among(outbox.c.number, "numbers", is_one=is_one))
             self.raise_first_fence(max(self.execute(fences, **numbers).scalar() or 0, *(row.fence for row in rows)))
-            for table in (self.tables.journal, self.tables.checkpoints, outbox, self.tables.tasks, self.tables.inbox):
+            details = (self.tables.journal, self.tables.checkpoints, self.tables.steps)
+            for table in (*details, outbox, self.tables.tasks, self.tables.inbox):
                 self.execute(_delete(table, is_one=is_one), **numbers)
         return len(rows)
 
@@ -100,7 +101,8 @@ class OldRepository(TaskRepository):
         running = sa.select(inbox.c.task_id).join(tasks, tasks.c.number == inbox.c.number)
         for row in self.lock(self.execute(running.where(is_running(tasks))).scalars().all()).values():
             self.release_row(row, states.RESTORED)
-        self.execute(sa.update(tasks).where(in_state(tasks, states.PENDING)).values(**new, resumes=NOT_RESUMABLE))
+        unclaimed = in_state(tasks, states.PENDING, *states.TASK_PARKED)
+        self.execute(sa.update(tasks).where(unclaimed).values(**new, resumes=NOT_RESUMABLE))
         sending = sa.update(outbox).where(in_state(outbox, states.SENDING))
         self.execute(sending.values(state=states.PENDING, lease_until=None, attempts=outbox.c.attempts - 1))
         self.execute(sa.update(outbox).where(in_state(outbox, states.PENDING, states.DEAD)).values(**new))

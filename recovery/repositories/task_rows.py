@@ -31,7 +31,7 @@ def claimable_tasks(tables: Tables) -> sa.Select[Any]:
     may_share = sa.or_(sa.bindparam("with_isolated", True, sa.Boolean), tasks.c.isolated_at.is_(None))
     rows = claimable_rows(
         tasks,
-        states.TASK_OPEN,
+        states.TASK_ACTIVE,
         order,
         tasks.c.queue == queue,
         tasks.c.deadline > NOW_ONCE,
@@ -48,7 +48,7 @@ def isolated_tasks(tables: Tables) -> sa.Select[Any]:
     queue: Any = tasks.c.queue.concat("")  # An expression keeps the planners off the index of all claimable tasks.
     is_wanted = is_among(queue, "queues", is_one=False) & ~sa.exists().where(tables.pauses.c.queue == tasks.c.queue)
     conditions = (tasks.c.isolated_at.is_not(None), is_wanted, tasks.c.deadline > NOW_ONCE)
-    return _with_messages(tables, claimable_rows(tasks, states.TASK_OPEN, (tasks.c.isolated_at,), *conditions))
+    return _with_messages(tables, claimable_rows(tasks, states.TASK_ACTIVE, (tasks.c.isolated_at,), *conditions))
 
 
 def _with_messages(tables: Tables, rows: sa.Subquery) -> sa.Select[Any]:
@@ -78,12 +78,18 @@ def stored_tasks(tables: Tables) -> sa.Select[Any]:
     tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
     of_message = [column for column in inbox.c if column.name != "number"]
     chain = [
-        sa.select(other.c.task_id).where(other.c.number == inbox.c[name]).scalar_subquery().label(f"{name}_id")
-        for name, other in ((name, inbox.alias(name)) for name in ("parent", "root"))
+        sa.select(other.c.task_id).where(other.c.number == link).scalar_subquery().label(f"{link.name}_id")
+        for link, other in ((link, inbox.alias(link.name)) for link in (inbox.c.parent, inbox.c.root, tasks.c.caller))
     ]
     stored = sa.select(*tasks.c, *of_message, *chain, outbox.c.result, NOW.label("now"))
     stored = stored.join_from(inbox, tasks, tasks.c.number == inbox.c.number)
     return stored.outerjoin(outbox, outbox.c.number == inbox.c.number)
+
+
+@cache
+def tasks_by_id(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
+    """Select the stored tasks `:task_ids`."""
+    return stored_tasks(tables).where(is_among(tables.inbox.c.task_id, "task_ids", is_one=is_one))
 
 
 UNREADABLE: Final[Any] = object()
@@ -105,5 +111,5 @@ def as_task(row: Any) -> Task:
     payload = decoded(row.payload)
     values |= {"payload": None if payload is UNREADABLE else payload, "result": result if is_done else None}
     values |= {"message_id": own_message_id(row.message_id), "retry_of": retried_task_id(row.message_id)}
-    values |= {"parent": row.parent_id, "root": row.root_id}
+    values |= {"parent": row.parent_id, "root": row.root_id, "caller": row.caller_id}
     return Task(**values, reason=None if is_done else result)

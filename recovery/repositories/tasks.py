@@ -24,6 +24,7 @@ from recovery.model.validation import (
     safe_text,
 )
 from recovery.repositories.base import among_parameter, is_among
+from recovery.repositories.callers import CallerRepository
 from recovery.repositories.inbox import (
     THEN_PREFIX,
     InboxRepository,
@@ -41,7 +42,7 @@ from recovery.repositories.task_rows import (
     claimable_tasks,
     decoded,
     isolated_tasks,
-    stored_tasks,
+    tasks_by_id,
 )
 from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
@@ -56,7 +57,7 @@ class TaskRepository(LeaseRepository):
 
     subject = TASK
     claimed_state = states.RUNNING
-    open_states = states.TASK_OPEN
+    open_states = states.TASK_ACTIVE
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
         super().__init__(connection, settings)
@@ -88,8 +89,8 @@ class TaskRepository(LeaseRepository):
     def claim_locked(self, rows: Sequence[Any], owner: str) -> list[Claim]:
         """Claim locked rows. Those whose payload cannot be read fail."""
         payloads = {row.number: decoded(row.payload) for row in rows}
-        unreadable = [row for row in rows if payloads[row.number] is UNREADABLE]
-        self._end_with_reason(states.FAILED, unreadable, states.PAYLOAD_UNREADABLE)
+        unreadable = self.lock(row.task_id for row in rows if payloads[row.number] is UNREADABLE)
+        self._end_with_reason(states.FAILED, list(unreadable.values()), states.PAYLOAD_UNREADABLE)
         rows = [row for row in rows if payloads[row.number] is not UNREADABLE]
         if not rows:
             return []
@@ -131,7 +132,7 @@ class TaskRepository(LeaseRepository):
         """Say why a claim cannot be resumed (clause 4.4), or None if it can."""
         if row is None:
             return "the task is unknown"
-        if row.state in states.TASK_ENDED:
+        if row.state not in states.TASK_ACTIVE:
             return f"the task is {row.state}"
         if self.is_late(row):
             return "the deadline has passed"
@@ -263,21 +264,25 @@ class TaskRepository(LeaseRepository):
 
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
         """End an open task. Return False if it is unknown, has ended, or has passed its deadline."""
-        by = self.actor(task_id, by)
-        row = next(iter(lock_latest(self, [task_id]).values()), None)
-        if row is None or row.state in states.TASK_ENDED:
-            return False
-        if self.is_late(row):
-            self._end_with_reason(states.EXPIRED, [row], states.DEADLINE_REACHED)
-            return False
-        reason = states.CANCELLED_BY_SCHEDULER if why is None else safe_text(why)
-        self._end_with_reason(states.CANCELLED, [row], reason)
-        JournalRepository(self.connection, self.settings).add_action(CANCEL, row, by, reason)
-        return True
+        return self.cancel_latest(task_id, by, why) is not None
 
-    def retry(self, task_id: str, by: Actor, why: str | None, expires_in: float) -> Ack:
+    def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> Any:
+        """Cancel a task or its latest retry. Return its row as it was before, or None if nothing was cancelled."""
+        by = self.actor(task_id, by)
+        return next(iter(self.cancel_rows(list(lock_latest(self, [task_id]).values()), by, why)), None)
+
+    def cancel_rows(self, rows: Sequence[Any], by: str | None, why: str | None) -> list[Any]:
+        """Cancel the open ones among locked rows, and return them. Those past their deadline expire instead."""
+        self._end_with_reason(states.EXPIRED, [row for row in rows if self.is_late(row)], states.DEADLINE_REACHED)
+        cancelled = [row for row in rows if row.state in states.TASK_OPEN and not self.is_late(row)]
+        reason = states.CANCELLED_BY_SCHEDULER if why is None else safe_text(why)
+        self._end_with_reason(states.CANCELLED, cancelled, reason)
+        JournalRepository(self.connection, self.settings).add_actions(CANCEL, cancelled, by, reason)
+        return cancelled
+
+    def retry(self, task_id: str, by: Actor, why: str | None, expires_in: float, *, from_start: bool = False) -> Ack:
         """Create a new task from one that ended, but was not done."""
-        (outcome,) = retry_tasks(self, [task_id], by, why, expires_in)
+        (outcome,) = retry_tasks(self, [task_id], by, why, expires_in, from_start=from_start)
         if isinstance(outcome, RecoveryError):
             raise outcome
         return outcome
@@ -324,6 +329,11 @@ class TaskRepository(LeaseRepository):
         self.update(self.table, [row for row, _ in ended], state=state, lease_until=None, ended_at=now)
         outbox = OutboxRepository(self.connection, self.settings)
         outbox.add([(row.number, row.reply_to, result) for row, result in ended], now)
+        if callers := {row.caller for row, _ in ended if row.caller is not None}:
+            self._wake(callers)
+
+    def _wake(self, callers: set[int]) -> None:
+        CallerRepository(self.connection, self.settings).wake(callers)
 
     def task(self, task_id: str) -> Task | None:
         """Return a task, or None."""
@@ -348,15 +358,19 @@ class TaskRepository(LeaseRepository):
 
     def stored_batch(self, task_ids: Sequence[str]) -> dict[str, Any]:
         """Return such rows by task id."""
-        wanted = is_among(self.tables.inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
-        rows = self.execute(stored_tasks(self.tables).where(wanted), **among_parameter("task_ids", task_ids))
+        rows = self.execute(
+            tasks_by_id(self.tables, is_one=len(task_ids) == 1), **among_parameter("task_ids", task_ids)
+        )
         return {row.task_id: row for row in rows}
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Whether any task of these queues is pending or running."""
+        """Whether any task of these queues is open. A question is in no queue."""
         tasks = self.tables.tasks
-        is_open = in_state(tasks, *states.TASK_OPEN) & tasks.c.queue.in_(checked_names(queues, "queues"))
-        return bool(self.connection.execute(sa.select(sa.exists().where(is_open))).scalar())
+        of_queues = sa.exists().where(tasks.c.queue.in_(checked_names(queues, "queues")))
+        any_parked = of_queues.where(in_state(tasks, *states.TASK_PARKED), tasks.c.state != states.ASKED)
+        return bool(
+            self.execute(sa.select(of_queues.where(in_state(tasks, *states.TASK_ACTIVE)) | any_parked)).scalar()
+        )
 
 
 def checked_checkpoint(claim: Claim, data: Any) -> str:

@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0006"
+VERSION: Final = "0007"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -42,6 +42,7 @@ class Tables:
         self.outbox = _outbox(metadata, prefix, self.journal)
         self.receipts = _receipts(metadata, prefix)
         self.checkpoints = _checkpoints(metadata, prefix)
+        self.steps = _steps(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
         self.workers = _workers(metadata, prefix)
@@ -67,8 +68,13 @@ def in_state(table: sa.Table, *names: str) -> sa.ColumnElement[bool]:
 
 
 def is_running(tasks: sa.Table) -> sa.ColumnElement[bool]:
-    """Whether a task is running. SQLite uses the index of open tasks only if the query has its whole condition."""
-    return in_state(tasks, *states.TASK_OPEN) & in_state(tasks, states.RUNNING)
+    """Whether a task is running. SQLite uses the index of overdue tasks only if the query has its whole condition."""
+    return in_state(tasks, *states.TASK_ACTIVE) & in_state(tasks, states.RUNNING)
+
+
+def is_parked(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
+    """Whether a task is in this one of the parked states, with the whole condition of their index."""
+    return in_state(tasks, state) & in_state(tasks, *states.TASK_PARKED)
 
 
 def overdue_at(table: sa.Table) -> sa.ColumnElement[float]:
@@ -112,6 +118,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
 
     `resumes` counts how often the last claim was resumed, and is -1 if it cannot be resumed any more.
     `isolated_at` is set if its process has died, so that its next attempt must run alone.
+    `caller` is the number of the task that waits for this one.
     """
     table = sa.Table(
         f"{prefix}tasks",
@@ -126,13 +133,16 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         sa.Column("resumes", sa.Integer, nullable=False, server_default=sa.text("0")),
         *_lease_columns(journal),
         sa.Column("isolated_at", Seconds),
+        sa.Column("caller", sa.BigInteger),
         *_lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED),
         sa.CheckConstraint("attempts <= max_attempts", name="attempts"),
     )
     claimable = (table.c.queue, table.c.priority.desc(), table.c.available_at, table.c.number)
     _index(table, "claimable", claimable, states.PENDING)
-    _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_OPEN)  # PostgreSQL wants the parentheses.
+    _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_ACTIVE)  # PostgreSQL wants the parentheses.
     _index(table, "bad_ends", (table.c.state, table.c.ended_at), *states.TASK_BAD_ENDS)
+    _index(table, "parked", (table.c.deadline, table.c.state, table.c.queue), *states.TASK_PARKED)
+    _index(table, "open_calls", (table.c.caller,), condition="caller IS NOT NULL AND ended_at IS NULL")
     where = sa.text("state = 'pending' AND isolated_at IS NOT NULL")
     sa.Index(
         f"ix_{table.name}_isolated", table.c.isolated_at, table.c.number, postgresql_where=where, sqlite_where=where
@@ -203,6 +213,24 @@ def _checkpoints(metadata: sa.MetaData, prefix: str) -> sa.Table:
         metadata,
         sa.Column("number", Number, primary_key=True, autoincrement=False),
         sa.Column("data", sa.Text, nullable=False),
+    )
+
+
+def _steps(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The steps that each task has taken, with one item for each call. A later run must repeat `kind` and `content`.
+
+    `called` is the task id of a call or question. `value` is canonical JSON: the result of `once`, or the time to wake.
+    """
+    return sa.Table(
+        f"{prefix}task_steps",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("step", sa.Integer, primary_key=True),
+        sa.Column("item", sa.Integer, primary_key=True),
+        sa.Column("kind", Key, nullable=False),
+        sa.Column("content", Key, nullable=False),
+        sa.Column("called", Key),
+        sa.Column("value", sa.Text),
     )
 
 

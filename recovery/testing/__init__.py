@@ -1,6 +1,7 @@
 """Tools for tests of programs that use the queue.
 
-`run_claimable` runs your handlers, and `recovery.testing.fixtures` gives pytest a queue for that.
+`run_claimable` runs your handlers, and `run_request` a whole request with its calls and answers.
+`recovery.testing.fixtures` gives pytest a queue for that.
 
 `check` compares what your processes were told with what the tables say. `recovery.testing.recording` has a queue and a
 receiver that write the histories for it.
@@ -9,7 +10,7 @@ receiver that write the histories for it.
 from recovery.testing.checker import RULES, Verdict, check
 from recovery.testing.evidence import Evidence, Violation
 from recovery.testing.history import DamagedHistory, History, Operation, in_folder, read_histories
-from recovery.testing.running import run_claimable, run_claimable_async, sent, temporary_queue
+from recovery.testing.running import run_claimable, run_claimable_async, run_request, sent, temporary_queue
 from recovery.testing.tables import Place
 
 __all__ = [
@@ -26,6 +27,7 @@ __all__ = [
     "read_histories",
     "run_claimable",
     "run_claimable_async",
+    "run_request",
     "sent",
     "temporary_queue",
 ]

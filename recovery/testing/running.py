@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from functools import cache
@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from recovery.app import App
+from recovery.errors import NotFound
 from recovery.handlers import Handler
+from recovery.model import states
 from recovery.model.messages import Task
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue
@@ -63,6 +65,23 @@ async def run_claimable_async(
     return outcomes
 
 
+def run_request(
+    queue: Queue, app: App, task_id: str, *, answers: Mapping[str, str] | Callable[[Task], str | None] | None = None
+) -> Task:
+    """Run a task with its calls until it has ended, or waits for something that does not come. Return it as it is then.
+
+    `answers` has the answer of each person by name, or is a function of the question that returns the answer or None.
+    A `ManualClock` is moved over sleeps, delays and backoffs.
+    """
+    if queue.task(task_id) is None:
+        raise NotFound(task_id)
+    worker = _RequestWorker(queue, app, owner="test")
+    worker.task_id = task_id
+    worker.answer_to = answers if callable(answers) else lambda question: (answers or {}).get(question.queue)
+    worker.run(drain=True)
+    return queue.explain(task_id).task
+
+
 def _without_lifespan(handler: Handler | App) -> Handler | App:
     if isinstance(handler, App):
         handler = copy(handler)
@@ -91,3 +110,32 @@ class _ImpatientWorker(Worker):
         """End the test run, even if a handler hangs in a thread."""
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
+
+
+class _RequestWorker(_ImpatientWorker):
+    """Whenever nothing is claimable, it answers questions or moves the clock."""
+
+    task_id: str
+    answer_to: Callable[[Task], str | None]
+
+    def has_open(self) -> bool:
+        is_open = self.queue.explain(self.task_id).task.state in states.TASK_OPEN
+        goes_on = is_open and (self._answer() or self._advance())
+        if goes_on and self._scheduler is not None:
+            self._scheduler.announce_work()
+        return goes_on
+
+    def _answer(self) -> bool:
+        for question in self.queue.questions():
+            if (answer := self.answer_to(question)) is not None:
+                self.queue.answer(question.task_id, answer, by=question.queue)
+                return True
+        return False
+
+    def _advance(self) -> bool:
+        if self._clock is None:
+            return False
+        pending = (task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues)
+        waits = [task.available_at - self._clock.now for task in pending if task.available_at > self._clock.now]
+        self._clock.advance(min(waits, default=0.0))
+        return bool(waits)

@@ -4,6 +4,7 @@ from recovery.model.exchange import LOST
 from recovery.model.states import RELEASED
 from recovery.worker.attempt import Outcome
 from recovery.worker.slots import FAILURES_MAX, PAUSES
+from recovery.worker.steps import AsyncSteps, Steps
 from recovery.worker.worker import NOTE_SECONDS, Worker
 
-__all__ = ["FAILURES_MAX", "LOST", "NOTE_SECONDS", "PAUSES", "RELEASED", "Outcome", "Worker"]
+__all__ = ["FAILURES_MAX", "LOST", "NOTE_SECONDS", "PAUSES", "RELEASED", "AsyncSteps", "Outcome", "Steps", "Worker"]

@@ -13,6 +13,7 @@ from recovery.model.messages import Claim
 
 if TYPE_CHECKING:
     from recovery.handlers import Postponed
+    from recovery.worker.replay import Replay
     from recovery.worker.slots import Slots
 
 LOOK_SECONDS: Final = 0.2
@@ -30,6 +31,7 @@ class Kind(StrEnum):
     FAILED = "failed"
     PERMANENT = "permanent"
     LATER = "later"
+    SUSPENDED = "suspended"
     RELEASED = "released"
     LOST = "lost"
 
@@ -90,6 +92,9 @@ class Attempt:
     ending: Ending | None = None
     ended_at: float | None = None
     ledger_offset = -1
+    new_replay: Callable[[Attempt], Replay]
+    replay: Replay | None = None
+    """Its steps, once the handler has asked for them."""
 
     def __init__(self, claim: Claim, slots: Slots, now: float, is_stopping: Callable[[], bool]) -> None:
         self.claim = self.handlers_claim = claim

@@ -9,10 +9,12 @@ from contextlib import suppress
 from typing import Any, Final
 
 from recovery import handlers
+from recovery.errors import CallFailed
 from recovery.model import states
 from recovery.model.exchange import LOST, Action, Update, Updated
 from recovery.model.messages import Claim
 from recovery.model.states import RELEASED
+from recovery.model.steps import NewStep
 from recovery.model.validation import safe_text
 from recovery.repositories.inbox import following_messages
 from recovery.repositories.tasks import checked_finish
@@ -48,6 +50,10 @@ def of_error(
             return Ending(Kind.RELEASED, update, RELEASED, pause=error)
         case handlers.Failed():
             return failed(claim, error, error.summary, backoff, retryable=error.retryable)
+        case CallFailed():
+            reason = safe_text(f"{error} Its reason: {error.reason}")
+            update = Update(claim, Action.FAIL, reason=reason, retryable=False, failed_step=error.step)
+            return Ending(Kind.PERMANENT, update, str(error))
         case handlers.Stopped() if is_stopping:
             return released(claim)
         case subprocess.CalledProcessError(returncode=code) if is_stopping and {-code, code - 128} & {*SIGNALS}:
@@ -81,6 +87,11 @@ def released(claim: Claim, reason: str = RELEASED, *, began: bool = True) -> End
     return Ending(Kind.RELEASED, Update(claim, Action.RELEASE, reason=reason, began=began), reason)
 
 
+def suspended(claim: Claim, step: NewStep) -> Ending:
+    """Return the ending of a run that has reached a step that waits."""
+    return Ending(Kind.SUSPENDED, Update(claim, Action.SUSPEND, step=step))
+
+
 def print_trace(error: BaseException) -> None:
     """Print a traceback in one write, so that those of two threads do not mix."""
     with suppress(OSError, ValueError):  # The terminal is gone.
@@ -97,5 +108,7 @@ def outcome_of(
         kind, error = Kind.DONE, None
     elif answer.state == LOST:
         kind, error = Kind.LOST, answer.reason
+    elif kind is Kind.SUSPENDED and answer.state == states.FAILED:
+        kind, error = Kind.PERMANENT, answer.reason
     about = (claim.queue, claim.message_id, waited_seconds, ran_seconds)
     return Outcome(claim.task_id, answer.state, answer.fence, claim.attempt, error, kind, *about)

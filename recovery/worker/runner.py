@@ -11,17 +11,21 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from recovery import handlers
 from recovery.app import SLOTS_MAX
 from recovery.errors import InvalidEnvelope
-from recovery.storage.settings import Settings
+from recovery.queue import Queue
 from recovery.worker import endings, telemetry
 from recovery.worker.attempt import INTERRUPT, Attempt, Ending, Kind
 from recovery.worker.ledger import Ledger
+from recovery.worker.replay import Replay
 
 R = TypeVar("R")
+STEP_THREADS: Final = 2
+"""They read and store the steps of all slots, and so bound the connections for that."""
 
 
 class Runner:
@@ -33,17 +37,19 @@ class Runner:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        settings: Settings,
+        queue: Queue,
         *,
         is_inline: bool,
         ledger: Ledger | None,
         failure_hooks: Sequence[Callable[..., Any]],
         on_end: Callable[[Attempt], object],
     ) -> None:
-        self._loop, self._settings, self._is_inline = loop, settings, is_inline
+        self._loop, self._settings, self._is_inline = loop, queue.settings, is_inline
         self._ledger, self._failure_hooks, self._on_end = ledger, failure_hooks, on_end
         self._context, self._process_id = contextvars.copy_context(), os.getpid()
         self._threads = ThreadPoolExecutor(SLOTS_MAX, "recovery-slot")  # It starts a thread only if none is idle.
+        self._step_threads = ThreadPoolExecutor(STEP_THREADS, "recovery-steps")
+        self._new_replay = partial(Replay, queue, threads=self._step_threads)
         self._tasks: dict[Attempt, asyncio.Task[Any]] = {}
 
     def start(self, attempts: Sequence[Attempt]) -> None:
@@ -68,6 +74,7 @@ class Runner:
     def close(self) -> None:
         """Let the idle threads end."""
         self._threads.shutdown(wait=False)
+        self._step_threads.shutdown(wait=False, cancel_futures=True)
 
     def _cancel(self, attempt: Attempt) -> None:
         if attempt in self._tasks and (attempt.take_interruption() or attempt.was_interrupted):
@@ -120,7 +127,7 @@ class Runner:
     def _call(self, attempt: Attempt) -> Any:
         if self._ledger is not None:
             self._ledger.begin(attempt)
-        attempt.is_running = True
+        attempt.new_replay, attempt.is_running = self._new_replay, True
         return attempt.slots.call(attempt.handlers_claim)
 
     def _decide(
@@ -130,12 +137,16 @@ class Runner:
         if os.getpid() != self._process_id:  # The handler has forked, and this is the child.
             code = error.code if isinstance(error, SystemExit) else error
             os._exit(code if type(code) is int else int(code is not None))
-        claim, backoff = attempt.claim, attempt.slots.backoff
+        claim, backoff, replay = attempt.claim, attempt.slots.backoff, attempt.replay
         if attempt.was_interrupted and attempt.interruption is not None:
             # Whatever the handler has made of the interruption, it has not failed by itself.
             ending = endings.of_interruption(claim, attempt.interruption, backoff)
             error = TimeoutError(ending.error).with_traceback(error.__traceback__ if error else None)
+        elif replay is not None and replay.waits_for is not None:
+            return endings.suspended(claim, replay.waits_for), None
         else:
+            if replay is not None:
+                error = replay.error or replay.unfinished or error
             try:
                 if error is None:
                     return endings.of_result(claim, result, self._settings), None

@@ -17,8 +17,10 @@ from recovery import handlers
 from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed, Unauthorized
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Updated
 from recovery.model.messages import Claim
+from recovery.model.steps import CALL_PREFIX
 from recovery.worker import endings
 from recovery.worker.attempt import LOOK_SECONDS, Attempt, Ending, Kind
+from recovery.worker.chores import chores
 from recovery.worker.endings import outcome_of
 from recovery.worker.keeper import Keeper
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
@@ -71,7 +73,7 @@ class Scheduler:
         hooks = worker.app.failure_hooks
         self._runner = Runner(
             loop,
-            self._queue.settings,
+            self._queue,
             is_inline=is_inline,
             ledger=worker.ledger,
             failure_hooks=hooks,
@@ -101,7 +103,7 @@ class Scheduler:
         watch = nullcontext() if self._never_waits else self._queue._watch_tasks(worker.queues, self.announce_work)
         others = [threading.Thread(target=self._loop, name="recovery-scheduler") for _ in range(1, self._thread_count)]
         try:
-            with self._keeper.running(), watch:
+            with self._keeper.running(), watch, nullcontext() if self._never_waits else chores(self._queue):
                 for thread in others:
                     thread.start()
                 self._loop()
@@ -217,7 +219,7 @@ class Scheduler:
                 worker.abort(Misconfigured(str(ending.pause)))
             if ending.update is None:
                 self._conclude([attempt], [Updated(LOST, attempt.claim.fence, reason=ending.error)])
-            elif ending.update.then or ending.kind is not Kind.DONE:
+            elif ending.update.then or ending.kind is not Kind.DONE or attempt.claim.message_id.startswith(CALL_PREFIX):
                 self._is_work_announced = True
 
     def _next_batch(self) -> list[Attempt]:

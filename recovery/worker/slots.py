@@ -13,6 +13,8 @@ from recovery.model.exchange import Demand
 from recovery.model.messages import Claim
 from recovery.worker.attempt import Ending, Kind
 from recovery.worker.loop import logger
+from recovery.worker.replay import current_replay
+from recovery.worker.steps import AsyncSteps, Steps
 
 FAILURES_MAX: Final = 5
 """When so many different tasks have failed in a row, the reason is probably not in the tasks."""
@@ -45,11 +47,17 @@ class Slots:
         self.health = {queue: QueueHealth() for queue in route.queues}
         self.may_have_work = True
         self._wants_claim = handlers.wants_claim(route.handler)
+        self.takes_steps = handlers.wants_task(route.handler)
+        awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
+        self._new_task: type[Steps | AsyncSteps] = AsyncSteps if awaits_steps else Steps
         self._parse = payload_parser(route.handler) if route.validates else None
 
     def call(self, claim: Claim) -> Any:
         """Call the handler."""
         payload = claim.payload if self._parse is None else self._parse(claim.payload)
+        if self.takes_steps:
+            options = {"claim": claim} if self._wants_claim else {}
+            return self.handler(payload, task=self._new_task(current_replay()), **options)
         return self.handler(payload, claim=claim) if self._wants_claim else self.handler(payload)
 
     def unpaused_queues(self, now: float) -> list[str]:
@@ -79,7 +87,7 @@ class Slots:
         self.free += 1
         health = self.health[claim.queue]
         health.running -= 1
-        if ending.kind is Kind.DONE:
+        if ending.kind is Kind.DONE or ending.kind is Kind.SUSPENDED:
             return bool(health.failed_ids) and _recover(health, now)
         if ending.pause is not None:
             seconds = PAUSES[0] if ending.pause.seconds is None else ending.pause.seconds

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
+from recovery.handlers import Suspended
 from recovery.model.messages import Claim
 from recovery.model.traces import is_tracing
 
@@ -39,6 +40,8 @@ def _span(claim: Claim) -> Iterator[None]:
     ) as current:
         try:
             yield
+        except Suspended:
+            raise
         except BaseException as error:
             current.set_attribute("error.type", type(error).__name__)
             current.set_status(trace.StatusCode.ERROR)

@@ -34,7 +34,6 @@ from recovery.worker.slots import FAILURES_MAX, Slots
 
 NOTE_SECONDS: Final = 60.0
 """How often the service notes a client that only claims."""
-"""How often a worker says that it is alive."""
 
 
 class Worker(Loop):
@@ -76,6 +75,11 @@ class Worker(Loop):
             queue._open()  # One that was made at module level connects only at its first call.
             queue = queue._sync
         self.queue = queue
+        if any(group.takes_steps for group in self.slots) and queue.settings.principal is None:
+            raise Misconfigured(
+                "A handler takes `task`, but nobody is named as the sender of its calls. Start the worker with "
+                "--as NAME, or open its queue with principal=..."
+            )
         super().__init__(owner, self.queue.settings.clock)
         self._grace_seconds, self._report, self.on_claim, self.on_stuck = grace_seconds, report, on_claim, on_stuck
         self._noted_at = self._rest_until = self.gap_ended_at = -math.inf

@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
-from recovery.errors import RecoveryError
-from recovery.model.messages import Access, Ack, Actor
+import sqlalchemy as sa
+
+from recovery.errors import Busy, CommitUnknown, RecoveryError, Unavailable
+from recovery.model import states
+from recovery.model.messages import Access, Ack, Actor, AuthContext
+from recovery.operations.sweep import cancel_calls
 from recovery.queue.methods.base import MethodsBase, limited
+from recovery.repositories.cancellations import CancellationRepository
 from recovery.repositories.inbox import EXPIRES_IN
 from recovery.repositories.retries import retry_tasks
 
@@ -14,29 +20,68 @@ from recovery.repositories.retries import retry_tasks
 class Operating(MethodsBase):
     """The methods for operators."""
 
-    def cancel(self, task_id: str, by: Actor = None, why: str | None = None) -> bool:
+    def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
-        `by` and `why` are recorded. For a task that was retried, this cancels the latest retry.
+        `by` and `why` are recorded. For a task that was retried, this cancels the latest retry. Its open calls and
+        questions are cancelled too. With `chain`, so is every open task below it, also if it has ended itself; the
+        result then says whether any task was cancelled.
         """
-        return self._runner.write(lambda connection: self._tasks(connection).cancel(task_id, by, why))
+        if chain:
+            return self._cancel_chain(task_id, by, why)
+        row = self._runner.write(lambda connection: self._tasks(connection).cancel_latest(task_id, by, why))
+        if row is not None and row.state == states.SUSPENDED:
+            name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
+            with suppress(Busy, CommitUnknown, Unavailable):  # The task is cancelled, and the sweep does the rest.
+                cancel_calls(self._runner, self.settings, [row.number], name)
+        return row is not None
 
-    def retry(self, task_id: str, by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN) -> Ack:
+    def _cancel_chain(self, task_id: str, by: Actor, why: str | None) -> bool:
+        def cancel(connection: sa.Connection) -> int | None:
+            return CancellationRepository(connection, self.settings).cancel_chain(task_id, by, why)
+
+        cancelled = 0
+        while (count := self._runner.write(cancel)) is not None:
+            cancelled += count
+        return cancelled > 0
+
+    def retry(
+        self,
+        task_id: str,
+        by: Actor = None,
+        why: str | None = None,
+        *,
+        expires_in: float = EXPIRES_IN,
+        from_start: bool = False,
+    ) -> Ack:
         """Do the work of a task again that has failed, was cancelled or has expired, in a new task.
 
         The new task can be claimed at once, and has the same payload, queue, priority and attempts. `expires_in` is the
         time until its deadline, in seconds. If it is already open, nothing is changed, and `duplicate` is true. Raises
         NotFound for an unknown id, and WrongState if the task is done. One that reached the hop or chain limit gets a
         fresh budget, for which an `AuthContext` must be that of an operator.
+
+        A task with steps goes on where it failed, unless `from_start` drops its steps and its checkpoint. A call or
+        question is retried only with its caller: by itself, it raises WrongState.
         """
-        return self._runner.write(lambda connection: self._tasks(connection).retry(task_id, by, why, expires_in))
+        return self._runner.write(
+            lambda connection: self._tasks(connection).retry(task_id, by, why, expires_in, from_start=from_start)
+        )
 
     def retry_batch(
-        self, task_ids: Iterable[str], by: Actor = None, why: str | None = None, *, expires_in: float = EXPIRES_IN
+        self,
+        task_ids: Iterable[str],
+        by: Actor = None,
+        why: str | None = None,
+        *,
+        expires_in: float = EXPIRES_IN,
+        from_start: bool = False,
     ) -> list[Ack | RecoveryError]:
         """Retry up to 10,000 tasks in one transaction. Return the ack of each, or its NotFound or WrongState."""
         batch = list(limited(task_ids, "task_ids"))
-        return self._runner.write(lambda connection: retry_tasks(self._tasks(connection), batch, by, why, expires_in))
+        return self._runner.write(
+            lambda connection: retry_tasks(self._tasks(connection), batch, by, why, expires_in, from_start=from_start)
+        )
 
     def pause(self, queue: str, by: str | None = None, why: str | None = None) -> None:
         """Let no task of a queue be claimed until `unpause`. Running tasks go on. `by` and `why` are recorded."""

@@ -1,0 +1,86 @@
+"""Suspended tasks and their open calls.
+
+A call has a higher number than its caller, and is locked first. Several callers are locked by falling number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import cache
+from typing import Any
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.leases import decisive_columns, with_time
+from recovery.storage import topics
+from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import is_parked
+
+
+class CallerRepository(Repository):
+    """Wakes callers, and finds what the sweep has to mend."""
+
+    def wake(self, numbers: Collection[int]) -> None:
+        """Make those of these tasks pending that are suspended, and have no open call."""
+        if suspended := [row.number for row in self.lock_open(numbers)]:
+            # A statement of its own, after the lock: of two calls that end together, the second sees the first.
+            wake = _wake(self.tables.tasks, is_one=len(suspended) == 1)
+            for queue in set(self.execute(wake, **among_parameter("numbers", suspended)).scalars()):
+                self.announce(topics.of_queue(queue))
+
+    def lock_open(self, numbers: Collection[int]) -> list[Any]:
+        """Lock those of these tasks that are open. One that has ended may be locked by a retry that wants its calls."""
+        if not numbers:
+            return []
+        lock = _lock_open(self.tables.tasks, is_one=len(numbers) == 1)
+        return self.fetch(lock, **among_parameter("numbers", list(numbers)))
+
+    def open_calls(self, callers: Sequence[int]) -> Sequence[int]:
+        """Return the numbers of the open calls of these tasks."""
+        calls = _open_calls(self.tables.tasks, is_one=len(callers) == 1)
+        return self.execute(calls, **among_parameter("numbers", callers)).scalars().all()
+
+    def ended_with_open_calls(self) -> Sequence[int]:
+        """Return the numbers of the tasks that have ended, and still have open calls."""
+        tasks, caller = self.tables.tasks, self.tables.tasks.alias("caller")
+        ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
+        callers = sa.select(tasks.c.caller).where(_is_open_call(tasks), ended_at.is_not(None)).distinct()
+        return self.execute(callers).scalars().all()
+
+    def suspended_without_calls(self) -> Sequence[int]:
+        """Return the numbers of the suspended tasks that have no open call."""
+        tasks = self.tables.tasks
+        forgotten = sa.select(tasks.c.number).where(is_parked(tasks, states.SUSPENDED), _has_no_open_call(tasks))
+        return self.execute(forgotten).scalars().all()
+
+
+def _is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
+    return tasks.c.caller.is_not(None) & tasks.c.ended_at.is_(None)
+
+
+def _has_no_open_call(tasks: sa.Table) -> sa.ColumnElement[bool]:
+    """NOT EXISTS could become a join that reads all open calls."""
+    call = tasks.alias("open_call")
+    first = sa.select(call.c.caller).where(_is_open_call(call), call.c.caller == tasks.c.number)
+    return first.limit(sa.literal_column("1")).scalar_subquery().is_(None)
+
+
+@cache
+def _open_calls(tasks: sa.Table, *, is_one: bool) -> sa.Select[Any]:
+    return sa.select(tasks.c.number).where(_is_open_call(tasks), is_among(tasks.c.caller, "numbers", is_one=is_one))
+
+
+@cache
+def _lock_open(tasks: sa.Table, *, is_one: bool) -> sa.Select[Any]:
+    is_wanted = is_among(tasks.c.number, "numbers", is_one=is_one) & tasks.c.ended_at.is_(None)
+    rows = sa.select(*decisive_columns(tasks)).where(is_wanted)
+    return with_time(rows.order_by(tasks.c.number.desc()).with_for_update(key_share=True))
+
+
+@cache
+def _wake(tasks: sa.Table, *, is_one: bool) -> sa.Executable:
+    is_suspended = tasks.c.state.concat("") == states.SUSPENDED  # An expression keeps the planners off its index.
+    wanted = (is_among(tasks.c.number, "numbers", is_one=is_one), is_suspended, _has_no_open_call(tasks))
+    return sa.update(tasks).where(*wanted).values(state=states.PENDING, available_at=NOW_ONCE).returning(tasks.c.queue)
