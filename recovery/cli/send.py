@@ -21,9 +21,10 @@ from recovery import (
     RecoveryError,
     StatementFailed,
     Unauthorized,
+    WrongState,
 )
 from recovery.cli.files import STANDARD_INPUT, has_unread_input, open_input, position, read_text, text_chunks
-from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, opened
+from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, explained, opened
 from recovery.cli.progress import ProgressBar
 from recovery.cli.reader import SUFFIXES, Entry, MessageReader, is_message_file
 from recovery.cli.wait import answered
@@ -49,6 +50,10 @@ Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The se
 MessageId = Annotated[
     str | None, typer.Option("--id", metavar="NAME", help="The id of TEXT: sent again, it creates no second task.")
 ]
+Continued = Annotated[
+    str | None,
+    typer.Option("--continue", metavar="TASK", help="Send TEXT to the conversation in which an agent did this task."),
+]
 
 
 def send(
@@ -58,6 +63,7 @@ def send(
     principal: Sender = None,
     to: Annotated[str, typer.Option("--to", metavar="QUEUE", help="The queue for the task.")] = DEFAULT_QUEUE,
     message_id: MessageId = None,
+    continued: Continued = None,
     text_option: Text = None,
     file_option: File = None,
     attachments: Attachments = None,
@@ -82,7 +88,9 @@ def send(
     own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     with opened(Queue, url, table_prefix, **own) as queue:
         sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait)
-        if source.file is None:
+        if continued is not None:
+            sending.continue_task(continued, source)
+        elif source.file is None:
             sending.send_text(source.prompt(), message_id)
         else:
             sending.send_file(source.file)
@@ -168,6 +176,21 @@ class Sending:
         """Store one message with a text."""
         message_id = secrets.token_hex(12) if message_id is None else message_id
         self._report([self.queue.send(self.to, {"prompt": prompt}, message_id=message_id)], [message_id])
+
+    def continue_task(self, identity: str, source: Source) -> None:
+        """Store a text as the continuation of a task."""
+        if source.file is not None:
+            raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
+        task = explained(self.queue, identity).task
+        if self.to not in (DEFAULT_QUEUE, task.queue):
+            raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")
+        message_id = secrets.token_hex(12) if source.message_id is None else source.message_id
+        try:
+            ack = self.queue.continue_task(task.task_id, {"prompt": source.prompt()}, message_id=message_id)
+        except (*REFUSALS, WrongState) as error:
+            print(f"Error: {error}", file=sys.stderr)
+            raise typer.Exit(1) from error
+        self._report([ack], [message_id])
 
     def send_file(self, name: str) -> None:
         """Store the messages of a file in batches, without waiting for a batch to fill."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from recovery.http import interventions
+from recovery.http import continuations, interventions
 from recovery.http.describing import (
     BOOLEAN,
     INTEGER,
@@ -33,7 +33,10 @@ from recovery.model.validation import BATCH_MAX
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 
-ENDPOINTS: Final = (*interventions.ENDPOINTS,)
+ENDPOINTS: Final = (
+    *interventions.ENDPOINTS,
+    *continuations.ENDPOINTS,
+)
 """The routes that are declared in modules of their own."""
 PROBLEMS: Final = {
     "400": "The body is not JSON.",

@@ -40,6 +40,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
 
     send = awaited(Methods.send)
     send_all = awaited(Methods.send_all)
+    continue_task = awaited(Methods.continue_task)
     receive = awaited(Methods.receive)
     receive_all = awaited(Methods.receive_all)
     claim = awaited(Methods.claim)

@@ -91,6 +91,7 @@ class RemoteQueue(Queue):
         self._client.bytes_max = token["request_bytes_max"]
         self._is_first_service = "protocol" not in token
         self._works_on = None if token["operates"] else set(token["works_on"])
+        self._sends_to = set(token["sends_to"])
         name = token["name"]
         if settings.pop("principal", None) not in (None, name):
             raise Misconfigured(f"This token belongs to {name!r}: you cannot use another name.")
@@ -142,6 +143,16 @@ class RemoteQueue(Queue):
     def _receive(self, messages: Sequence[NewMessage], row_lock_seconds: float | None = None) -> list[Ack]:
         answers = self._call("POST", "/tasks", list(map(_message_body, messages)), repeatable=True) if messages else []
         return [Ack(STORED, answer["task"], answer["duplicate"]) for answer in answers]
+
+    def _continue(self, task_id: str, message: NewMessage) -> Ack:
+        body = {"payload": json.loads(message.payload), "message_id": message.message_id}
+        path = f"/tasks/{_checked_task_id(task_id)}/continue"
+        answer = self._call("POST", path, body, task_id=task_id, repeatable=True)
+        return Ack(STORED, answer["task"], answer["duplicate"])
+
+    def _check_may_send(self, names: Sequence[str]) -> None:
+        if missing := [name for name in names if name not in self._sends_to]:
+            raise Misconfigured(f"This token may not send to {missing[0]!r}. Create one that names it with --send.")
 
     @takes_settle
     def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:

@@ -73,6 +73,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("get", "/v1/explanations/{task}"): (None, hidden),
         ("post", "/v1/tasks/{task}/cancel"): ({"why": "mine"}, hidden),
         ("post", "/v1/tasks/{task}/retry"): ({}, hidden),
+        ("post", "/v1/tasks/{task}/continue"): ({"payload": {}}, hidden),
         ("get", "/v1/queues"): (None, 200),  # It works on the same queue.
         ("post", "/v1/queues/{queue}/claim"): ({}, 403),
         ("get", "/v1/queues/{queue}/claimable"): (None, 403),

@@ -8,10 +8,11 @@ from datetime import datetime
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.messages import SENDER, Ack, AuthContext, Claim, Envelope, Message, Payload, ReplyTo
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Claim, Envelope, Message, Payload, ReplyTo
 from recovery.model.options import OPTIONS
 from recovery.queue.methods.base import MethodsBase, limited
 from recovery.repositories import InboxRepository
+from recovery.repositories.continuations import continue_task
 from recovery.repositories.inbox import NewMessage, checked_message, listed_message, own_message
 
 
@@ -60,6 +61,14 @@ class Sending(MethodsBase):
                 raise InvalidEnvelope(f"messages[{index}]: {error}", field=error.field, limit=error.limit) from None
         return self._receive(checked)
 
+    def continue_task(self, task_id: str, payload: Payload, *, message_id: str | None = None) -> Ack:
+        """Give more to do to the agent that has done a task: a new task in its queue, chain, conversation and branch.
+
+        The principal of this queue must be the task's sender, or one of the `operators`. Raises NotFound,
+        Unauthorized, WrongState if the task is not done, and what `send` raises.
+        """
+        return self._continue(task_id, own_message(DEFAULT_QUEUE, payload, self.settings, message_id=message_id))
+
     def receive(self, envelope: Envelope, auth: AuthContext, *, parent: Claim | None = None) -> Ack:
         """Store a message from a program that you have authenticated. It is durable when this returns.
 
@@ -90,3 +99,11 @@ class Sending(MethodsBase):
     def _receive_one(self, message: NewMessage) -> Ack:
         """`Queue` overrides this: there, threads share a transaction."""
         return self._receive([message])[0]
+
+    def _continue(self, task_id: str, message: NewMessage) -> Ack:
+        return self._runner.write(
+            lambda connection: continue_task(self._tasks(connection), task_id, message), repeatable=True
+        )
+
+    def _check_may_send(self, names: Sequence[str]) -> None:
+        """Raise Misconfigured if a token lacks the right to send to these. The database itself has no rights."""
