@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated
 
 import typer
 
-from recovery import Dispatched, Queue, Receiver, handlers
+from recovery import Dispatched, Queue, handlers
 from recovery.cli.options import AsJson, TablePrefix, Url, message_name, opened_when_there
+from recovery.cli.targets import Target, checked_targets
 from recovery.cli.terminal import one_line, reserve_output
 from recovery.cli.work import Once
 from recovery.model.canonical import REPLY_PREFIX
@@ -26,7 +28,7 @@ Receivers = Annotated[
         metavar="URL",
         envvar="RECOVERY_RECEIVER_URL",
         show_envvar=True,
-        help="The receiver's database. Can be repeated as NAME=URL, for the replies to NAME.",
+        help="The receiver's database, or https:// webhook. Can be repeated as NAME=URL, for the replies to NAME.",
     ),
 ]
 ReceiverPrefix = Annotated[str, typer.Option(metavar="TEXT", help="--table-prefix of the receiver's database.")]
@@ -37,6 +39,13 @@ ApplyName = Annotated[
         "--apply",
         metavar="MODULE:FUNCTION",
         help="Call FUNCTION(connection, reply_id, payload) once for each reply, in the transaction that stores it.",
+    ),
+]
+SecretFiles = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="FILE",
+        help="The secret that signs webhooks. Can be repeated as NAME=FILE.  [default: RECOVERY_WEBHOOK_SECRET]",
     ),
 ]
 Drain = Annotated[
@@ -50,6 +59,7 @@ def deliver(
     to_prefix: ReceiverPrefix = "",
     recipient: Recipient = None,
     apply: ApplyName = None,
+    secret_file: SecretFiles = None,
     drain: Drain = False,
     once: Once = False,
     url: Url,
@@ -58,41 +68,27 @@ def deliver(
 ) -> None:
     """Deliver replies to receivers.
 
-    A receiver stores each reply once, even if it is delivered again after a lost answer. Each receiver is served by a
-    process of its own, so that a slow one holds up no other.
+    A database stores each reply once, even if it is delivered again after a lost answer. An https:// address gets it
+    as a Standard Webhook. Each receiver is served by a process of its own, so that a slow one holds up no other.
     """
-    if not all(target.strip() for target in to):  # It would open the queue's own database, and count as delivered.
-        raise typer.BadParameter("--to is empty. Give the URL of the receiver's database.")
     hide_urls(url)
+    targets = checked_targets(to, recipient, secret_file or [], apply)
 
-    def job(target: str) -> Job:
-        name, _, receiver_url = target.partition("=")
-        if ":" in name or not receiver_url:
-            name, receiver_url = recipient or "", target
+    def run(target: Target, _: Note) -> int:
+        output = reserve_output()
 
-        def run(_: Note) -> int:
-            output = reserve_output()
-            function = handlers.load(apply) if apply else None
-            with (
-                opened_when_there(Queue, url, table_prefix) as queue,
-                opened_when_there(Receiver, receiver_url, to_prefix, apply=function) as receiver,
-            ):
-                dispatcher = Dispatcher(
-                    queue,
-                    receiver,
-                    recipients=[name] if name else None,
-                    report=lambda dispatched: print(
-                        json.dumps(asdict(dispatched)) if as_json else delivery_text(queue, dispatched),
-                        file=output,
-                        flush=True,
-                    ),
-                )
-                dispatcher.run(drain=drain, once=once)
-            return int(drain and dispatcher.has_failed)
+        def report(dispatched: Dispatched) -> None:
+            print(
+                json.dumps(asdict(dispatched)) if as_json else delivery_text(queue, dispatched), file=output, flush=True
+            )
 
-        return Job(run)
+        function = handlers.load(apply) if apply else None
+        with opened_when_there(Queue, url, table_prefix) as queue, target.opened(to_prefix, function) as receiver:
+            dispatcher = Dispatcher(queue, receiver, recipients=[target.name] if target.name else None, report=report)
+            dispatcher.run(drain=drain, once=once)
+        return int(drain and dispatcher.has_failed)
 
-    raise typer.Exit(Processes([job(target) for target in to], grace_seconds=0, once=once).run())
+    raise typer.Exit(Processes([Job(partial(run, target)) for target in targets], grace_seconds=0, once=once).run())
 
 
 def delivery_text(queue: Queue, dispatched: Dispatched) -> str:

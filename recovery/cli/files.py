@@ -21,6 +21,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 
 STANDARD_INPUT: Final = "-"
 CHUNK_BYTES: Final = 1_048_576
+SECRET_BYTES_MAX: Final = 4_096
 BULK_BYTES: Final = 4_096
 """A program that writes this much at once probably has more: it is worth a short wait."""
 BULK_SECONDS: Final = 0.005
@@ -99,6 +100,14 @@ def read_text(name: str, bytes_max: int) -> str:
         source = "Standard input" if name == STANDARD_INPUT else f"The file {name!r}"
         raise InvalidEnvelope(f"{source} was refused. {error}") from None
     return "".join(chunks)
+
+
+def read_secret(name: str) -> str:
+    """Return the text of --secret-file. The error does not repeat the name, which may be the secret itself."""
+    try:
+        return read_text(name, SECRET_BYTES_MAX).strip()
+    except (InvalidEnvelope, Misconfigured) as error:
+        raise Misconfigured(str(error).replace(repr(name), "of --secret-file")) from None
 
 
 def position(stream: BufferedReader) -> tuple[int, int | None]:

@@ -29,6 +29,14 @@ DRIVER_ERRORS: Final = frozenset({"DatabaseError", "InterfaceError"})
 """The names that PEP 249 gives to the errors of every driver."""
 
 
+class NotAccepted(RecoveryError):
+    """The receiver has not confirmed a reply. It may have asked for a `delay` in seconds before the next request."""
+
+    def __init__(self, sentence: str, delay: float = 0.0) -> None:
+        super().__init__(sentence)
+        self.delay = delay
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """What `settle` stores. `duplicate` says that the receiver already had the reply."""
@@ -38,11 +46,12 @@ class Outcome:
     permanent: bool = False
     reached: bool = True
     error: str | None = field(default=None, repr=False)
+    delay: float = 0.0
 
     def settled(self) -> dict[str, Any]:
         """Return the arguments for `settle`."""
         names = ("delivered", "permanent", "reached", "error")
-        return {name: getattr(self, name) for name in names}
+        return {name: getattr(self, name) for name in names} | ({"delay": self.delay} if self.delay else {})
 
 
 def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
@@ -69,6 +78,8 @@ def outcome_of_answer(answer: object, delivery: Delivery) -> Outcome:
 
 def outcome_of_error(error: BaseException) -> Outcome:
     """Return the outcome when `accept` has raised."""
+    if isinstance(error, NotAccepted):
+        return Outcome(delivered=False, error=printable_error(error), delay=error.delay)
     reached = not isinstance(error, ABSENT)
     return Outcome(
         delivered=False, permanent=isinstance(error, PERMANENT), reached=reached, error=printable_error(error)

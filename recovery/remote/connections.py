@@ -10,13 +10,14 @@ from urllib.parse import unquote
 from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
 
 import urllib3
-from urllib3.exceptions import LocationValueError
+from urllib3.exceptions import InvalidHeader, LocationValueError
 from urllib3.util import Url, parse_url
 
 from recovery.errors import Misconfigured
 from recovery.storage.transactions import reset_after_fork
 
 IDLE_CONNECTIONS_MAX: Final = 256
+RETRY_AFTER_SECONDS_MAX: Final = 21_600.0
 SOCKET_OPTIONS: Final = [
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     # Routers forget a connection that is silent for minutes, and tell nobody.
@@ -54,11 +55,20 @@ class Connections:
         return urllib3.ProxyManager(f"{self._proxy.scheme}://{self._proxy.netloc}", proxy_headers=login, **options)
 
     def request(
-        self, method: str, path: str, data: bytes | None, headers: dict[str, str], answer_seconds: float
+        self,
+        method: str,
+        path: str,
+        data: bytes | None,
+        headers: dict[str, str],
+        answer_seconds: float,
+        *,
+        reads: bool = True,
     ) -> urllib3.BaseHTTPResponse:
-        """Send a request, and read the whole answer. Raises the errors of urllib3."""
+        """Send a request, and read the whole answer, or without `reads` its head. Raises the errors of urllib3."""
         url = self._base_url + path
-        return self._pools.urlopen(method, url, redirect=False, body=data, headers=headers, timeout=answer_seconds)
+        return self._pools.urlopen(
+            method, url, redirect=False, body=data, headers=headers, timeout=answer_seconds, preload_content=reads
+        )
 
     def close(self) -> None:
         """Close idle connections now, and the others when their requests end."""
@@ -68,6 +78,14 @@ class Connections:
         """In a forked child: leave the parent's connections alone, and open new ones."""
         _inherited.append(self._pools)
         self._pools = self._new_pools()
+
+
+def retry_after_seconds(answer: urllib3.BaseHTTPResponse) -> float:
+    """Return how long an answer asks us to wait, up to 6 hours, or 0 if it does not say."""
+    try:
+        return float(min(urllib3.Retry().get_retry_after(answer) or 0, RETRY_AFTER_SECONDS_MAX))
+    except (InvalidHeader, ValueError, OverflowError):
+        return 0.0
 
 
 def _proxy_for(service: Url) -> Url | None:

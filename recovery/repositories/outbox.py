@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope, NotFound, WrongState
 from recovery.model import states
 from recovery.model.canonical import REPLY_PREFIX, own_message_id, reply_id, reply_payload, retried_task_id, task_id
 from recovery.model.messages import Delivery, Reply
-from recovery.model.validation import checked_int, checked_names, checked_text, is_text_key, safe_text
+from recovery.model.validation import checked_delay, checked_int, checked_names, checked_text, is_text_key, safe_text
 from recovery.repositories.journal import REPLAY, REPLY, JournalRepository, Kind
 from recovery.repositories.leases import LeaseRepository, claimable_rows
 from recovery.storage import topics
@@ -120,22 +120,25 @@ class OutboxRepository(LeaseRepository):
         error: object = None,
         permanent: bool = False,
         reached: bool = True,
+        delay: float = 0.0,
     ) -> str:
         """Store the outcome of a delivery. Return the new state."""
         if {type(delivered), type(permanent), type(reached)} != {bool}:
             raise InvalidEnvelope("delivered, permanent and reached must be True or False.", field="delivered")
+        checked_delay(delay)
         text = safe_text("no reason given" if error is None else error)
         row = self.lock_valid(_task_id(delivery), delivery)
         if delivered:
             return self._end(states.SENT, row, None)
         if not reached:
             # Not in the journal: this can happen every second for days.
-            again: dict[str, Any] = {"available_at": row.now + ABSENT_SECONDS, "attempts": row.attempts - 1}
+            again: dict[str, Any] = {"available_at": row.now + max(ABSENT_SECONDS, delay), "attempts": row.attempts - 1}
             self.update(self.table, [row], state=states.PENDING, lease_until=None, last_error=text, **again)
             return states.PENDING
         if permanent:
             return self._end(states.DEAD, row, text)
-        return self._end_attempt(row, row.now + self.settings.delivery_backoff_seconds(row.attempts), text)
+        after_backoff = row.now + self.settings.delivery_backoff_seconds(row.attempts)
+        return self._end_attempt(row, max(after_backoff, row.now + delay), text)
 
     def update_overdue(self, rows: Sequence[Any]) -> None:
         for row in rows:

@@ -144,6 +144,7 @@ def _names(names: object, field_name: str) -> frozenset[str]:
 
 HIDDEN: Final = "RECOVERY_URL_HIDDEN"
 """The variable by which a program finds out that a worker has started it."""
+WEBHOOK_SECRET: Final = "RECOVERY_WEBHOOK_SECRET"
 _hidden: dict[str, str] = {}
 
 
@@ -152,7 +153,7 @@ def hide_urls(url: str) -> None:
 
     In this process, `Queue.open()` opens `url`. A `recovery` command that a handler starts has to be told a URL.
     """
-    for name in ("RECOVERY_URL", "RECOVERY_RECEIVER_URL", "RECOVERY_TOKEN", "RECOVERY_TOKEN_FILE"):
+    for name in ("RECOVERY_URL", "RECOVERY_RECEIVER_URL", "RECOVERY_TOKEN", "RECOVERY_TOKEN_FILE", WEBHOOK_SECRET):
         if name in os.environ:
             _hidden[name] = os.environ.pop(name)
     _hidden["RECOVERY_URL"] = url
@@ -189,6 +190,11 @@ def service_token_file() -> str | None:
 def service_token() -> str | None:
     """The token for a service."""
     return os.environ.get("RECOVERY_TOKEN") or _hidden.get("RECOVERY_TOKEN")
+
+
+def webhook_secret() -> str | None:
+    """The secret that signs the replies which are delivered by webhook."""
+    return os.environ.get(WEBHOOK_SECRET) or _hidden.get(WEBHOOK_SECRET)
 
 
 def is_service(url: str | sa.URL) -> bool:

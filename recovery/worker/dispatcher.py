@@ -66,8 +66,8 @@ class Dispatcher(Loop):
                 outcome = delivery.outcome_of_answer(answer, claimed)
             except (Exception, SystemExit) as error:  # noqa: BLE001 - a receiver may raise anything
                 outcome = delivery.outcome_of_error(error)
-        if not outcome.reached:
-            self._absent[claimed.recipient] = self.now() + ABSENT_SECONDS
+        if not outcome.reached or outcome.delay:
+            self._absent[claimed.recipient] = self.now() + max(ABSENT_SECONDS, outcome.delay)
         state = self._settle(claimed, outcome)
         if state is not None:
             self.has_failed |= state == "dead"

@@ -36,13 +36,14 @@ class Replying(MethodsBase):
         error: object = None,
         permanent: bool = False,
         reached: bool = True,
+        delay: float = 0.0,
     ) -> str:
         """Store the outcome of a delivery. Return the new state: sent, pending or dead.
 
         `permanent` says that another attempt would fail in the same way. `reached=False` says that the receiver could
-        not be reached: then the attempt does not count.
+        not be reached: then the attempt does not count. The next attempt waits for at least `delay` seconds.
         """
-        outcome: dict[str, Any] = {"error": error, "permanent": permanent, "reached": reached}
+        outcome: dict[str, Any] = {"error": error, "permanent": permanent, "reached": reached, "delay": delay}
         return self._runner.write(
             lambda connection: self._outbox(connection).settle(delivery, delivered=delivered, **outcome)
         )

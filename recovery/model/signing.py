@@ -1,0 +1,41 @@
+"""The secrets that sign webhooks."""
+
+from __future__ import annotations
+
+import base64
+import secrets
+from typing import Final
+
+from recovery.errors import InvalidEnvelope
+
+PREFIX: Final = "whsec_"
+CHARACTERS_MAX: Final = 1_024
+KEY_BYTES_MIN: Final = 24
+
+
+def new_secret() -> str:
+    """Return a random secret in the format of Standard Webhooks, which GitHub takes too."""
+    return PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
+
+
+def checked_secret(secret: object, *, is_standard: bool) -> str:
+    """Return a secret that can sign. Raises InvalidEnvelope."""
+    if type(secret) is not str or not 1 <= len(secret) <= CHARACTERS_MAX or not secret.isprintable():
+        sentence = f"secret must be one line of 1 to {CHARACTERS_MAX} characters."
+        raise InvalidEnvelope(sentence, field="secret", limit=CHARACTERS_MAX)
+    if is_standard and len(_key(secret)) < KEY_BYTES_MIN:
+        raise InvalidEnvelope(
+            f"secret must be {PREFIX} and at least {KEY_BYTES_MIN} bytes in base64. "
+            f'To make one: echo "{PREFIX}$(openssl rand -base64 32)"',
+            field="secret",
+            limit=KEY_BYTES_MIN,
+        )
+    return secret
+
+
+def _key(secret: str) -> bytes:
+    text = secret.removeprefix(PREFIX)
+    try:
+        return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
+    except ValueError:
+        return b""

@@ -1,0 +1,97 @@
+"""Replies as Standard Webhooks."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import closing, suppress
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from typing import Final
+from urllib.parse import unquote
+
+import standardwebhooks
+import urllib3
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, LocationValueError, ProxyError, ReadTimeoutError
+from urllib3.util import Url, parse_url
+
+from recovery.errors import InvalidEnvelope, Misconfigured, RecoveryError, Unauthorized, Unavailable
+from recovery.model.messages import Receipt
+from recovery.model.signing import checked_secret
+from recovery.model.validation import checked_seconds
+from recovery.queue.delivery import NotAccepted
+from recovery.remote.connections import Connections, retry_after_seconds
+from recovery.repositories.inbox import STORED
+
+REMEDIES: Final = {
+    **dict.fromkeys((301, 302, 303, 307, 308), " Redirects are not followed: deliver to the new address."),
+    **dict.fromkeys((401, 403), " Check that it has the same secret, and that both clocks are right."),
+}
+
+
+class WebhookReceiver:
+    """Posts each reply to an `https://` address as a Standard Webhook. Give it to `dispatch_once` or a `Dispatcher`.
+
+    `secret` begins with `whsec_`. While you replace it, give both with white space between them: each one signs.
+    `timeout_seconds` is how long the address may be silent. Raises Misconfigured.
+    """
+
+    def __init__(self, url: str, secret: str, *, timeout_seconds: float = 30.0) -> None:
+        address = _checked_address(url)
+        try:
+            secrets = [checked_secret(one, is_standard=True) for one in str(secret).split() or [""]]
+        except InvalidEnvelope as error:
+            raise Misconfigured(str(error)) from None
+        self._signers = list(map(standardwebhooks.Webhook, secrets))
+        self._timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.001, 3_600.0, Misconfigured)
+        self._headers = {"Content-Type": "application/json", "Connection": "close"} | urllib3.make_headers(
+            user_agent="recovery", basic_auth=unquote(address.auth or "", "latin-1")
+        )
+        # Errors name only the host: many addresses have a secret in their path.
+        self._connections, self._path = Connections(f"{address.scheme}://{address.netloc}"), address.request_uri
+
+    def accept(self, reply_id: str, payload: str) -> Receipt:
+        """Post one reply. Return a receipt after a 2xx, and raise after anything else (clause 14.10)."""
+        data, now = payload.encode(), datetime.now(UTC)
+        headers = self._headers | {
+            "webhook-id": reply_id,
+            "webhook-timestamp": str(int(now.timestamp())),
+            "webhook-signature": " ".join(signer.sign(reply_id, now, data) for signer in self._signers),
+        }
+        try:
+            answer = self._connections.request("POST", self._path, data, headers, self._timeout_seconds, reads=False)
+        except HTTPError as error:
+            raise self._failure(error) from None
+        with closing(answer):  # Its body is never read: it could be endless, or repeat the reply.
+            sentence = f"{self._connections.name} has answered with status {answer.status}."
+            if answer.status == 410:
+                raise Unauthorized(f"{sentence} It wants no more deliveries.")
+            if not 200 <= answer.status < 300:
+                raise NotAccepted(sentence + REMEDIES.get(answer.status, ""), retry_after_seconds(answer))
+        return Receipt(STORED, reply_id, duplicate=False)
+
+    def _failure(self, error: Exception) -> RecoveryError:
+        name = self._connections.name
+        if isinstance(error, ProxyError):
+            error = error.original_error
+        if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the reply was not sent.
+            return Unavailable(f"{name} cannot be reached ({getattr(error.__cause__, 'strerror', None) or 'timeout'}).")
+        if isinstance(error, ReadTimeoutError):
+            return NotAccepted(f"{name} has not answered within {self._timeout_seconds:g} seconds.")
+        if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
+            return NotAccepted(f"The certificate of {name} is not trusted. SSL_CERT_FILE can name its authority.")
+        return NotAccepted(f"The connection to {name} has ended without an answer ({type(error).__name__}).")
+
+
+def _checked_address(url: str) -> Url:
+    with suppress(LocationValueError):
+        address = parse_url(str(url).strip())
+        if address.host and (address.scheme == "https" or (address.scheme == "http" and _is_loopback(address.host))):
+            return address
+    raise Misconfigured("Write the address of a webhook as https://HOST/PATH. Only localhost may have http://.")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host == "localhost"
