@@ -7,8 +7,9 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from recovery.agents.program_steps import FAILED_FOR_GOOD, ProgramSteps, prepare_steps
 from recovery.agents.runs import Runs, read_end, read_stream, tail
 from recovery.agents.worker_faults import check_program, sparing_the_task
 from recovery.errors import InvalidEnvelope, Misconfigured
@@ -17,9 +18,6 @@ from recovery.model.canonical import canonical_json
 from recovery.model.messages import Claim
 from recovery.model.validation import JSON_BYTES_MAX, encoded_json
 from recovery.queue import Queue
-
-FAILED_FOR_GOOD: Final = 65
-"""The exit code of a program that would fail again with this payload (EX_DATAERR)."""
 
 
 class CommandHandler:
@@ -41,6 +39,7 @@ class CommandHandler:
             raise Misconfigured("command must name a program.")
         check_program(os.fspath(command[0]), Path(cwd).absolute(), (environment or {}).get("PATH"))
         self._runs, self._command = Runs(queue), list(map(os.fspath, command))
+        self._settings, self._search_path = queue.settings, (environment or {}).get("PATH")
         self._run = {
             "cwd": str(Path(cwd).absolute()),
             "environment": dict(environment or {}),
@@ -52,15 +51,23 @@ class CommandHandler:
         """Run the program to its end, or take over one that an earlier attempt has started."""
         folder = self._runs.earlier(claim)
         if folder is None or not self._runs.can_take_over(claim, folder):
-            folder = self._runs.start(claim, lambda _: self._command, canonical_json(payload), **self._run)
-        self._runs.wait(claim, folder)
+            folder = self._runs.start(claim, self._prepared, canonical_json(payload), **self._run)
+        steps = ProgramSteps(folder, self._settings)
+        self._runs.wait(claim, folder, steps.look)
+        steps.finish()
         end, errors = read_end(folder), tail(folder / "errors")
         if end["why"] is not None:
             raise Failed(end["why"], errors)
+        if end["code"] == FAILED_FOR_GOOD and steps.failed_call is not None:
+            raise steps.failed_call
         if end["code"] != 0:
             errors = errors or tail(folder / "output")  # Many scripts print their complaint there.
             raise Failed(f"exit code {end['code']}", errors, retryable=end["code"] != FAILED_FOR_GOOD)
         return result_of(read_stream(folder / "output"))
+
+    def _prepared(self, folder: Path) -> list[str]:
+        prepare_steps(folder, self._search_path)
+        return self._command
 
 
 def result_of(output: str) -> Any:

@@ -20,6 +20,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, TextIO, TypeVar
 
+from recovery.agents.agent_steps import AgentSteps, WaitingTools, prompt_payload
 from recovery.agents.runs import REFUSED
 from recovery.errors import Fenced, Misconfigured, NotFound, PayloadCollision, RecoveryError
 from recovery.model.canonical import canonical_json, task_id
@@ -53,6 +54,7 @@ class Role:
     takes_from: str | None = None
     run: Path | None = None
     """The folder of the run by which a worker has started the agent."""
+    asks: tuple[str, ...] = ()
 
 
 class Session:
@@ -60,6 +62,7 @@ class Session:
 
     def __init__(self, queue: AsyncQueue, role: Role) -> None:
         self._queue, self._role, self._principal = queue, role, queue.settings.principal or "nobody"
+        self.settings = queue.settings
         self._owner: str
         self._file: TextIO
         """Stores the claim. If the same program starts another server later, that one resumes the claim."""
@@ -179,7 +182,7 @@ class Session:
         """Send a task. While one is in hand, the same words to the same queue are one message."""
         if to not in self._role.sends_to:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
-        payload = {"prompt": prompt} | ({"data": data} if data is not None else {})
+        payload = prompt_payload(prompt, data)
         parent = self._parent()
         first_id = task_id(parent.sender, parent.message_id) if parent else None  # The same for all its retries.
         words = canonical_json([first_id, to, payload, key])
@@ -325,7 +328,6 @@ def serve(url: str, table_prefix: str, role: Role) -> None:
     try:
         from mcp.server import MCPServer
         from mcp.server.mcpserver.exceptions import ToolError
-        from mcp.types import ToolAnnotations
     except ImportError as error:
         raise Misconfigured("This needs an extra: install recovery[mcp].") from error
     tools = Tools(ToolError)
@@ -346,6 +348,15 @@ def serve(url: str, table_prefix: str, role: Role) -> None:
                 await session.leave()
 
     server = MCPServer("recovery", instructions=INSTRUCTIONS + (TAKING if role.takes_from else ""), lifespan=lifespan)
+    add_tools(server, tools, role)
+    server.run("stdio")
+
+
+def add_tools(server: Any, tools: Tools, role: Role) -> None:
+    """Offer the tools that a role may use."""
+    from mcp.server.mcpserver.exceptions import ToolError
+    from mcp.types import ToolAnnotations
+
     # Programs that ask nobody refuse tools without these.
     hints: dict[str, Any] = {
         "read_only_hint": False,
@@ -364,7 +375,10 @@ def serve(url: str, table_prefix: str, role: Role) -> None:
         )
         server.add_tool(tools.send_task, description=words, annotations=harmless)
         server.add_tool(tools.get_result, annotations=harmless)
-    server.run("stdio")
+    if role.run is not None:
+        steps = AgentSteps(role.run, role.sends_to, role.asks)
+        for function, text in WaitingTools(steps, lambda: tools.session.settings, ToolError).offered():
+            server.add_tool(function, description=text, annotations=harmless)
 
 
 async def end(session: Session) -> None:

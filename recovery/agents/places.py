@@ -75,7 +75,7 @@ class Worktree:
         start = [self.branch] if has_branch else ["-b", self.branch, str(self.folder), commit or "HEAD"]
         git(self.repository, "worktree", "add", "--quiet", *([str(self.folder), *start] if has_branch else start))
 
-    def close(self, message: str) -> dict[str, str]:
+    def close(self, message: str, *, keeps_branch: bool = False) -> dict[str, str]:
         """Commit what is left, remove the worktree, and return the commit and, if it has anything new, the branch."""
         git(self.folder, "add", "--all")
         if git(self.folder, "status", "--porcelain"):
@@ -86,7 +86,8 @@ class Worktree:
             branch = f"{self.branch}-{commit[:12]}"
             git(self.folder, "branch", "--force", branch)
         git(self.repository, "worktree", "remove", "--force", str(self.folder))
-        if branch == self.branch and len(git(self.repository, "branch", "--contains", commit).splitlines()) > 1:
+        is_own = branch == self.branch and not keeps_branch
+        if is_own and len(git(self.repository, "branch", "--contains", commit).splitlines()) > 1:
             git(self.repository, "branch", "--delete", "--force", self.branch)
             return {"commit": commit}
         return {"commit": commit, "branch": branch}

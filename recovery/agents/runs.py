@@ -30,6 +30,7 @@ from recovery.agents.worker_faults import sparing_the_task
 from recovery.errors import Fenced, RecoveryError
 from recovery.handlers import Failed, Postponed
 from recovery.model.messages import Claim
+from recovery.model.options import EXPIRES_IN_MAX
 from recovery.queue import Queue
 from recovery.storage.settings import data_folder, make_data_folder
 
@@ -44,6 +45,8 @@ REFUSED: Final = "refused-"
 """How the names of files begin that say which tasks were not stored."""
 KEPT_SECONDS: Final = 604_800.0
 """How long the folder of a run is kept."""
+CONVERSATIONS: Final = "conversations"
+"""The folder with an empty file for each session that an agent may resume."""
 SWEEP_SECONDS: Final = 3_600.0
 SIGNAL_SECONDS: Final = 2.0
 """How much later than its program a worker may learn of a signal that was sent to both."""
@@ -107,7 +110,7 @@ class Runs:
                 (folder / "input").write_bytes(given.encode())
                 (folder / "alive").touch()
                 write_claim(folder, claim)
-                self._note(claim, folder, has_ended=False)
+                self.note(claim, folder, has_ended=False)
                 process = _start_supervisor(folder)
             wait_until(lambda: is_locked(folder) or process.returncode is not None, ENDING_SECONDS)
             if process.returncode is not None and not (folder / "lock").exists():
@@ -117,20 +120,20 @@ class Runs:
             raise
         return folder
 
-    def wait(self, claim: Claim, folder: Path) -> None:
+    def wait(self, claim: Claim, folder: Path, look: Callable[[], None] = lambda: time.sleep(LOOK_SECONDS)) -> None:
         """Wait until none of the program's processes lives. If the handler is interrupted, end them.
 
-        Raises Postponed if the program could not be started.
+        `look` is called meanwhile, and pauses. Raises Postponed if the program could not be started.
         """
         fence = str(claim.fence)  # Resuming the claim changes it in place.
         try:
             (folder / "fence").write_text(fence)
-            self._wait(claim, folder)
+            self._wait(claim, folder, look)
         except BaseException:
             if read_stream(folder / "fence") in ("", fence):  # Otherwise a later attempt has taken it over.
                 self._stop(claim, folder)
             raise
-        self._note(claim, folder, has_ended=True)
+        self.note(claim, folder, has_ended=True)
         end = read_end(folder)
         if end.get("cannot_start"):
             raise Postponed(f"The program cannot be started: {end['why']}.", began=False)
@@ -144,9 +147,9 @@ class Runs:
         supervisor.end_all(str(folder), -1, with_children=False)
         (folder / "mcp.json").unlink(missing_ok=True)
         if (folder / "claim.json").exists():
-            self._note(claim, folder, has_ended=True)
+            self.note(claim, folder, has_ended=True)
 
-    def _wait(self, claim: Claim, folder: Path) -> None:
+    def _wait(self, claim: Claim, folder: Path, look: Callable[[], None]) -> None:
         """Wait until the program has ended. Its supervisor sees that this worker lives, also during an outage."""
         written = None
         while not (folder / "end.json").exists():
@@ -158,9 +161,9 @@ class Runs:
                 supervisor.end_all(str(folder), -1, with_children=False)
                 raise Failed("the program was killed", tail(folder / "errors"))
             handlers.raise_if_interrupted()
-            time.sleep(LOOK_SECONDS)
+            look()
 
-    def _note(self, claim: Claim, folder: Path, *, has_ended: bool) -> None:
+    def note(self, claim: Claim, folder: Path, *, has_ended: bool) -> None:
         """Tell later attempts where the program runs, or that none of its processes lives."""
         run = {"machine": platform.node(), "folder": str(folder), "has_ended": has_ended}
         if has_ended:
@@ -271,9 +274,13 @@ def tail(file: Path) -> str:
 
 
 def remove_old_runs() -> None:
-    """Remove the folders of runs that ended long ago."""
+    """Remove the folders of runs that ended long ago, and the records of sessions unused for a year."""
     runs = runs_folder()
     for folder in runs.iterdir() if runs.exists() else ():
         with suppress(OSError):  # Another worker has just removed it.
             if time.time() - folder.stat().st_mtime > KEPT_SECONDS and not is_locked(folder):
                 shutil.rmtree(folder, ignore_errors=True)
+    for record in (data_folder() / CONVERSATIONS).glob("*"):
+        with suppress(OSError):
+            if time.time() - record.stat().st_mtime > EXPIRES_IN_MAX:
+                record.unlink()

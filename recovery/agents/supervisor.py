@@ -9,6 +9,7 @@ standard library. The folder has these files:
 - `alive`: touched by the worker while it lives; if that stops, and no other worker takes over, the program ends
 - `stop`: created by the worker if the program must end
 - `mcp.json`: what the tools of an agent need, also the password of the database; removed at the end
+- `bin`, `steps`: for a program that can take steps, the first folder of its PATH, and the files of `step_commands`
 - `end.json`: written last, when no process of the program lives any more
 """
 
@@ -108,11 +109,14 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
     """Start the program in a session of its own."""
     inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
+    environment = {**inherited, **run["environment"], MARK: str(folder)}
+    if (folder / "bin").exists() and os.pathsep not in str(folder):
+        environment["PATH"] = os.pathsep.join([str(folder / "bin"), *os.get_exec_path(environment)])
     with (folder / "input").open("rb") as given, (folder / "output").open("wb") as out:
         return subprocess.Popen(
             run["command"],
             cwd=run["cwd"],
-            env={**inherited, **run["environment"], MARK: str(folder)},
+            env=environment,
             stdin=given,
             stdout=out,
             stderr=subprocess.PIPE,
@@ -145,13 +149,15 @@ def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
 def end_all(mark: str, group: int, *, with_children: bool) -> None:
     """End every process that the program has left, at first politely.
 
-    These are the processes in its group, those with its mark, and, from its supervisor, all below that.
+    These are the processes in its group, those with its mark, and, from its supervisor, all below that. A program
+    that waits in a step gets no warning: after a trapped SIGTERM, a script would run on without its answer.
     """
     until = time.monotonic() + POLITE_SECONDS
     number = signal.SIGTERM
     while left := living(mark, group, with_children=with_children):
-        if time.monotonic() > until:
+        if time.monotonic() > until or any(Path(mark, "steps").glob("waiting-*")):
             number = signal.SIGKILL
+            left = [-group, *left] if group > 0 else left
         for process_id in left:
             with suppress(OSError):
                 os.kill(process_id, number)
@@ -163,7 +169,10 @@ def end_all(mark: str, group: int, *, with_children: bool) -> None:
 
 
 def living(mark: str, group: int, *, with_children: bool) -> list[int]:
-    """Return the processes of a run. On macOS, this is only the group."""
+    """Return the processes of a run, each before its children, so that none sees a child die.
+
+    On macOS, this is only the group.
+    """
     if not Path("/proc/self/stat").exists():
         try:
             os.killpg(group, 0)
@@ -182,13 +191,16 @@ def living(mark: str, group: int, *, with_children: bool) -> list[int]:
                     ):
                         found.add(int(entry.name))
     own = os.getpid()
-    for process_id in parents if with_children else ():
-        above = process_id
-        while (above := parents.get(above, 0)) not in (0, own):
-            pass
-        if above == own:
-            found.add(process_id)
-    return sorted(found - {own})
+    found |= {process_id for process_id in parents if with_children and own in ancestors(process_id, parents)}
+    return sorted(found - {own}, key=lambda process_id: len(ancestors(process_id, parents)))
+
+
+def ancestors(process_id: int, parents: dict[int, int]) -> set[int]:
+    """Return the processes above one."""
+    above = set()
+    while (process_id := parents.get(process_id, 0)) and process_id not in above:
+        above.add(process_id)
+    return above
 
 
 if __name__ == "__main__":

@@ -27,6 +27,12 @@ GROUPS: Final = {
         "deliver": ("deliver:deliver", "Deliver replies to receivers."),
         "mcp": ("mcp:mcp", "Give an agent tools to send and take tasks."),
     },
+    "Take steps in a script": {
+        "call": ("steps:step", "Send a task, and go on with its result."),
+        "ask": ("steps:step", "Ask a person, and go on with the answer."),
+        "sleep": ("steps:step", "Wait without holding a worker."),
+        "once": ("steps:step", "Run a command once, and keep what it prints."),
+    },
     "Inspect": {
         "status": ("status:status", "Show queues, workers and what needs attention."),
         "watch": ("status:watch", "Show the status, and keep it up to date."),
@@ -65,7 +71,8 @@ FUNCTIONS: Final = {name: function for group in GROUPS.values() for name, (funct
 PASSES_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
 CONTEXT_SETTINGS: Final[dict[str, dict[str, Any]]] = {
     "up": PASSES_OPTIONS,
-    "bench": PASSES_OPTIONS | {"help_option_names": []},  # The benchmarks have their own help.
+    # These have their own help.
+    **dict.fromkeys(("bench", "call", "ask", "sleep", "once"), PASSES_OPTIONS | {"help_option_names": []}),
 }
 SERVICES: Final = ("serve", "up")
 """What these suggest is read by clients, who must not learn where the database is."""

@@ -52,7 +52,7 @@ def mcp(
     if run is not None and (run / "mcp.json").exists():
         # A worker has started the agent. The URL may have a password, so it is in no command line.
         started = json.loads((run / "mcp.json").read_text())
-        role = Role(started["principal"], tuple(started["to"]), run=run)
+        role = Role(started["principal"], tuple(started["to"]), run=run, asks=tuple(started.get("ask", ())))
         start(started["url"], started["table_prefix"], role)
         return
     url = url_or_default(url)

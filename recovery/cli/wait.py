@@ -17,6 +17,7 @@ from recovery import (
 )
 from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, explained, opened, when_there
 from recovery.cli.terminal import harmless, one_line
+from recovery.model.conversion import result_as_text
 from recovery.model.states import DONE, PENDING
 from recovery.model.suggestions import suggested
 from recovery.queue import pauses
@@ -69,11 +70,8 @@ def agent_remarks(task: Task) -> Iterator[str]:
 
 
 def result_text(task: Task) -> str:
-    """Return a text as it is, and anything else as JSON. Of an agent's result, this is the answer."""
-    result = task.result
-    if isinstance(result, dict) and isinstance(result.get("answer"), str):
-        result = result["answer"]
-    return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)
+    """Return what is printed for a task that is done."""
+    return result_as_text(task.result)
 
 
 def wait(

@@ -11,6 +11,7 @@ import typer
 from recovery import Queue, handlers
 from recovery.agents.agent import AgentHandler
 from recovery.agents.command import CommandHandler
+from recovery.agents.pipeline import handing_on
 from recovery.app import SLOTS_MAX, App
 from recovery.cli.files import read_text
 from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
@@ -66,6 +67,14 @@ Targets = Annotated[
     list[str] | None,
     typer.Option("--to", metavar="QUEUE", help="Let the agent send tasks to this queue. Can be repeated."),
 ]
+People = Annotated[
+    list[str] | None,
+    typer.Option("--ask", metavar="PERSON", help="Let the agent ask this person, and wait. Can be repeated."),
+]
+Then = Annotated[
+    list[str] | None,
+    typer.Option("--then", metavar="QUEUE", help="Send each result to this queue as a task. Can be repeated."),
+]
 QueueNames = Annotated[
     list[str] | None,
     typer.Option("--queue", metavar="NAME", help="Claim tasks of this queue. Can be repeated.  [default: default]"),
@@ -106,6 +115,8 @@ def work(
     worktree: Repository = None,
     principal: Principal = None,
     to: Targets = None,
+    ask: People = None,
+    then: Then = None,
     queues: QueueNames = None,
     concurrency: Concurrency = 1,
     slots: SlotCount = 1,
@@ -140,6 +151,10 @@ def work(
         raise typer.BadParameter(
             "A worker takes one --handler or --app. For a handler per queue, register them all in one recovery.App."
         )
+    if ask and agent is None:
+        raise typer.BadParameter("--ask is for --agent. A script runs `recovery ask`, and a function calls task.ask.")
+    if then and (handler or app):
+        raise typer.BadParameter("--then is for programs and agents. A function returns Finish(result, then=[...]).")
     if agent is not None and slots > 1 and worktree is None:
         raise typer.BadParameter("Agents work in a folder one at a time. For --slots, add --worktree.")
     place: dict[str, Any] = {"folder": folder, "repository": worktree}
@@ -150,8 +165,13 @@ def work(
             return load_app(app[0])
         if handler:
             return current_handler(handlers.load(handler[0]))
+        return handing_on(queue, make_program(queue), then) if then else make_program(queue)
+
+    def make_program(queue: Queue) -> handlers.Handler:
         if agent is not None:
-            return AgentHandler(queue, agent, program or [], instructions=rules, sends_to=to or (), **place)
+            return AgentHandler(
+                queue, agent, program or [], instructions=rules, sends_to=to or (), asks=ask or (), **place
+            )
         return CommandHandler(queue, program or [])
 
     hide_urls(url)

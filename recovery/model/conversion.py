@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -71,3 +72,10 @@ def _json_form(value: Any) -> Any:
     if isinstance(value, set | frozenset):  # In one order, or the same message would get two fingerprints.
         return sorted(value, key=repr)
     return list(value) if isinstance(value, tuple) else value
+
+
+def result_as_text(result: Any) -> str:
+    """Return a text as it is, and anything else as JSON. Of an agent's result, this is the answer."""
+    if isinstance(result, dict) and isinstance(result.get("answer"), str):
+        result = result["answer"]
+    return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)

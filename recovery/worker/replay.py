@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, wait
 from contextlib import contextmanager
 from itertools import groupby
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from recovery import handlers
 from recovery.errors import CallFailed, Fenced, InvalidEnvelope, Misconfigured, Unauthorized
@@ -21,6 +21,7 @@ from recovery.worker.attempt import LOOK_SECONDS, Attempt, Interruption
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
 
 R = TypeVar("R")
+DELETED: Final = "A call of step {} was deleted. Use: recovery retry --from-start"
 
 
 class Replay:
@@ -74,6 +75,17 @@ class Replay:
             return json.loads(step.value or "")
 
         return self._threads.submit(self._repeated, store)
+
+    def skip_stored(self) -> list[list[StepItem]]:
+        """Return all stored steps, for an agent, which is resumed instead of replayed. The next step is a new one."""
+        steps = []
+        with self.guarded():
+            while items := self._next_items():
+                if not _is_whole(items):
+                    raise handlers.Failed(DELETED.format(self.number), retryable=False)
+                steps.append(items)
+                self.number += 1
+        return steps
 
     def fetch(self) -> Future[None] | None:
         """Begin to read what the next step needs. Return None if that is here already."""
@@ -129,13 +141,16 @@ class Replay:
 
     def _replayed(self, step: NewStep) -> list[StepItem]:
         """Return the stored items of the next step, and go on to the one after it. A new step has none."""
-        if (future := self.fetch()) is not None:
-            self.result_of(future)
-        items = (self._stored or {}).pop(self.number, [])
+        items = self._next_items()
         if items and not (step.repeats(items) and _is_whole(items)):
             raise handlers.Failed(_difference(step, items), retryable=False)
         self.number += bool(items)
         return items
+
+    def _next_items(self) -> list[StepItem]:
+        if (future := self.fetch()) is not None:
+            self.result_of(future)
+        return (self._stored or {}).pop(self.number, [])
 
     def _read(self) -> None:
         if self._stored is None:
@@ -174,6 +189,12 @@ def value_of(item: StepItem) -> Any:
     raise CallFailed(item.task_id, item.state or "", value, step=item.step, subject=subject)
 
 
+def outcome_of(item: StepItem) -> dict[str, Any]:
+    """Return how a call has ended, for a program or an agent."""
+    name = "result" if item.state == states.DONE else "reason"
+    return {"task_id": item.task_id, "state": item.state, name: json.loads(item.value or "")}
+
+
 def _is_whole(items: Sequence[StepItem]) -> bool:
     return all(item.value is not None for item in items)
 
@@ -181,13 +202,13 @@ def _is_whole(items: Sequence[StepItem]) -> bool:
 def _difference(step: NewStep, stored: Sequence[StepItem]) -> str:
     """Say how a step differs from the stored one, without any payload."""
     if step.repeats(stored):
-        return f"A call of step {step.number} was deleted. Use: recovery retry --from-start"
+        return DELETED.format(step.number)
     before = _described(stored[0].kind, [item.target for item in stored])
     now = _described(step.kind, [message.queue for message in step.messages] or [step.name])
     change = f"{before} has other arguments now" if before == now else f"it was {before}, and is now {now}"
     return (
         f"Step {step.number} differs from the stored one: {change}. Code between steps runs again, so put what can "
-        "vary into task.once. If the handler has changed, use: recovery retry --from-start"
+        "vary into task.once or `recovery once`. If the handler has changed, use: recovery retry --from-start"
     )
 
 

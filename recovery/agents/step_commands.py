@@ -1,0 +1,170 @@
+"""`recovery call`, `ask`, `sleep` and `once`: the steps of a program, which its worker takes for it.
+
+A script starts these again on every replay, so this file also runs by itself, with only the standard library. It talks
+to the worker through files in the folder `steps` of the run, which a later worker can read too:
+
+- `N.request`, `N.reply`: step N, and what its command prints. A step that has to wait gets no reply.
+- `N.run`, `N.output`, `N.outcome`: the worker has no value for `once`; what its command printed, and its exit code
+- `error`: why the task must fail
+- `waiting-PID`: a command waits for the worker, so the program must be killed without warning
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+DESCRIPTIONS: Final = {
+    "call": "Send a task, wait for it, and print its result. Exits with 65 if it is not done.",
+    "ask": "Ask a person, wait, and print the answer. Exits with 65 if the question expires or is cancelled.",
+    "sleep": "Wait without holding a worker.",
+    "once": "Run a command, and store what it prints. A replay prints that instead of running it again.",
+}
+REPLAYED: Final = (
+    "This is a step of a script under `recovery work`. After each wait the script runs again from the top, and the "
+    "steps that it has taken print their results at once."
+)
+OVERLAP: Final = (
+    "Two steps ran at the same time. Take one at a time: not in the background, in one pipeline or inside `recovery "
+    "once`. For parallel tasks, use `recovery call --each`."
+)
+LOOK_SECONDS: Final = (0.002, 0.05)
+NOT_STARTED: Final = 127
+
+
+class Parser(argparse.ArgumentParser):
+    """Raises ValueError, since a script could take an exit code for an answer."""
+
+    def error(self, message: str) -> NoReturn:
+        raise ValueError(message)
+
+
+def make_parser(verb: str) -> Parser:
+    """Return the parser of one command."""
+    parser = Parser(f"recovery {verb}", None, DESCRIPTIONS[verb], REPLAYED, allow_abbrev=False, add_help=False)
+    add = parser.add_argument
+    if verb == "call":
+        add("to", metavar="QUEUE", help="The queue for the task.")
+        add("text", metavar="TEXT", nargs="?", help='It becomes the payload {"prompt": TEXT}.')
+        add("--payload", metavar="JSON", help="Send this object instead.")
+        add("--each", metavar="FILE", help="Send a task for each line of JSON, all at once. - is standard input.")
+    elif verb == "ask":
+        add("to", metavar="PERSON", help="Who may answer.")
+        add("question", metavar="QUESTION", help="What the person reads.")
+        add("choices", metavar="CHOICE", nargs="*", default=[], help="The possible answers. By default, any text.")
+    elif verb == "sleep":
+        add("span", metavar="TIME", help="Seconds, or a time such as 5m, 2h or 1d.")
+    else:
+        parser.usage = "recovery once -- COMMAND [ARGUMENT ...]"
+        add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
+    if verb in ("call", "ask"):
+        add("--expires", metavar="TIME", help="Give up after a time such as 30m or 2d.")
+        add("--json", action="store_true", help="Print the task's id, state, result and reason as JSON.")
+    return parser
+
+
+def read_request(verb: str, arguments: list[str]) -> dict[str, Any]:
+    """Return the step that a command line asks for. Raises ValueError or OSError."""
+    parser = make_parser(verb)
+    parse = parser.parse_args if verb == "once" or "--" in arguments else parser.parse_intermixed_args
+    request = vars(parse(arguments)) | {"verb": verb}
+    if verb == "once":
+        request["command"] = arguments[arguments[:1] == ["--"] :]
+        if not request["command"]:
+            raise ValueError("name a command after --")
+    if verb == "call":
+        text, payload, file = (request.pop(name) for name in ("text", "payload", "each"))
+        if [text, payload, file].count(None) != 2:
+            raise ValueError("give one of TEXT, --payload and --each")
+        lines = [payload]
+        if file is not None:
+            content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+            lines = [line for line in content.splitlines() if line.strip()]
+        try:
+            request["payloads"] = list(map(json.loads, lines)) if text is None else [{"prompt": text}]
+        except (ValueError, RecursionError) as error:
+            raise ValueError("a payload must be a JSON object, and with --each on one line") from error
+    return request
+
+
+def write_json(file: Path, value: object) -> None:
+    """Write a file that no reader sees half written."""
+    part = file.with_name(f"{file.name}.{os.getpid()}.part")
+    part.write_text(json.dumps(value))
+    part.rename(file)
+
+
+def tell_and_wait(file: Path, value: object, *answers: Path) -> Path:
+    """Write a file for the worker, and return the first of its answers that exists. Without one, block for good."""
+    waiting = file.with_name(f"waiting-{os.getpid()}")
+    waiting.touch()
+    write_json(file, value)
+    pause_seconds, longest = LOOK_SECONDS
+    while (answer := next(filter(Path.exists, answers), None)) is None:
+        time.sleep(pause_seconds := min(1.1 * pause_seconds, longest))
+    waiting.unlink()
+    return answer
+
+
+def run_command(command: list[str], output: Path) -> int:
+    """Run the command of `once`, and return its exit code."""
+    import subprocess  # A replay does not need it.
+
+    with output.open("wb") as stream:
+        try:
+            return subprocess.call(command, stdout=stream)
+        except OSError as error:
+            sys.stderr.write(f"{command[0]}: {error.strerror}\n")
+            return NOT_STARTED
+
+
+def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
+    """Hand a step to the worker, and return the reply."""
+    with (steps / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            tell_and_wait(steps / "error", OVERLAP)
+        file = (steps / str(len(list(steps.glob("*.request"))))).with_suffix
+        if tell_and_wait(file(".request"), request, file(".reply"), file(".run")) == file(".run"):
+            tell_and_wait(file(".outcome"), run_command(request["command"], file(".output")), file(".reply"))
+        reply: dict[str, Any] = json.loads(file(".reply").read_text())
+    return reply
+
+
+def main(verb: str, arguments: list[str]) -> int:
+    """Run one of the commands, and return its exit code."""
+    steps = Path(os.environ.get("RECOVERY_RUN") or os.devnull, "steps")
+    if arguments[:1] in (["-h"], ["--help"]):
+        make_parser(verb).print_help()
+        return 0
+    if not steps.is_dir():
+        sys.stderr.write(
+            f"Error: `recovery {verb}` works only in a program that a worker runs: recovery work --as NAME -- ./script"
+            "\nA coding agent uses its tools call_tasks and ask_person instead.\n"
+        )
+        return 2
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # Unlike SIG_IGN, this is not inherited.
+        signal.signal(number, lambda *_: None)
+    try:
+        try:
+            reply = take_step(steps, read_request(verb, arguments))
+        except (ValueError, OSError) as error:
+            tell_and_wait(steps / "error", f"recovery {verb}: {error}. See: recovery {verb} --help")
+    except OSError:  # With a full disk, the worker cannot be told. The script must not go on all the same.
+        os.killpg(0, signal.SIGKILL)
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    sys.stdout.buffer.write(reply["output"].encode())
+    sys.stderr.write(reply["errors"])
+    return int(reply["code"])
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1], sys.argv[2:]))

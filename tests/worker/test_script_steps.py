@@ -1,0 +1,139 @@
+"""Steps in shell scripts: `recovery call`, `ask`, `sleep` and `once`. The worker runs in the test's own process."""
+
+import json
+import sys
+
+import pytest
+
+from recovery import Queue
+from recovery.agents.command import CommandHandler
+from recovery.handlers import Permanent
+from recovery.testing import run_claimable
+from tests.plugins.commands import line, on_sqlite, wait_for
+
+
+@pytest.fixture
+def queue(open_queue, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "the user's data"))
+    return open_queue(principal="firm")
+
+
+@pytest.fixture
+def run(queue, tmp_path):
+    """Runs a script until it waits or ends, and returns its task or the latest retry."""
+    queue.send("default", {})
+
+    def run_script(script):
+        run_claimable(queue, CommandHandler(queue, ["sh", "-ec", script], cwd=tmp_path))
+        return queue.tasks(queue="default")[0]
+
+    return run_script
+
+
+def test_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
+    script = r"""
+        plan=$(recovery once -- sh -c 'echo ran >> plans; echo "{\"n\": 1}"; echo "{\"n\": 2}"')
+        printf %s "$plan" | recovery call code --each -
+        recovery call code --each /dev/null
+        recovery ask boss --expires 1h 'Go, Zoë?' yes no
+        recovery sleep 5m
+    """
+    task = run(script)
+    assert (task.state, task.attempts) == ("suspended", 0)
+    run_claimable(queue, lambda payload: {"answer": f"né {payload['n']}"}, queues=["code"])
+    run(script)
+    (question,) = queue.questions()
+    assert (question.payload, question.deadline) == ({"question": "Go, Zoë?", "choices": ["yes", "no"]}, 4600)
+    queue.answer(question.task_id, "yes", by="boss")
+    assert run(script).available_at == 1300
+    clock.advance(300)
+    assert (run(script).result, (tmp_path / "plans").read_text()) == ("né 1\nné 2\nyes", "ran\n")
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    "script",
+    [
+        'trap : TERM; trap "touch on" EXIT; if [ "$(recovery ask boss Go?)" != no ]; then touch on; fi',
+        "setsid -w sh -c 'trap : TERM; recovery ask boss Go?; : > on'",
+        'recovery ask boss Go? & until [ -e "$RECOVERY_RUN/steps/0.request" ]; do :; done; echo result',
+        pytest.param(f"{sys.executable} -m recovery ask -- boss -Go? || touch on", marks=pytest.mark.proof),
+    ],
+    ids=["traps", "another group", "exit code 0", "the whole command"],
+)
+def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
+    assert (run(script).state, len(queue.questions()), (tmp_path / "on").exists()) == ("suspended", 1, False)
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("step", "state", "reason"),
+    [
+        ("ask boss", "failed", "required: QUESTION"),
+        ("ask firm Go?", "failed", "cannot ask 'firm'"),
+        ("call code --payload 1", "failed", "must be a JSON object"),
+        ("sleep soon", "failed", "like 30s"),
+        ("once -- recovery sleep 1", "failed", "Two steps ran at the same time"),
+        (r"once -- printf '\377'", "failed", "UTF-8"),
+        ("once -- ./missing", "pending", "exit code 127 in `recovery once`"),
+    ],
+)
+def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, state, reason):
+    task = run(f"recovery {step} || touch on")
+    assert (task.state, (tmp_path / "on").exists()) == (state, False)
+    assert reason in (task.reason or task.last_error)
+
+
+@on_sqlite
+def test_a_failed_call_and_its_retry(queue, run, tmp_path):
+    def refuse(payload):
+        raise Permanent("no way")
+
+    script = "trap 'recovery once -- true' EXIT; recovery call --json code Fix > call; recovery once -- echo end"
+    run(script)
+    run_claimable(queue, refuse, queues=["code"])
+    task = run(script)
+    assert (task.state, "no way" in task.reason) == ("failed", True)
+    assert json.loads((tmp_path / "call").read_text())["state"] == "failed"
+    queue.retry(task.task_id)
+    run_claimable(queue, lambda payload: payload, queues=["code"])
+    assert "Step 1 differs" in run("recovery call code Other || true").reason
+    queue.retry(task.task_id)
+    assert run(script).result == "end"
+    assert json.loads((tmp_path / "call").read_text())["result"] == {"prompt": "Fix"}
+
+
+@on_sqlite
+def test_steps_need_a_worker(command):
+    ran = command.run("ask", "boss", "Go?")
+    assert (ran.code, "recovery work" in ran.err) == (2, True)
+    assert "--each FILE" in command.run("call", "--help").out
+
+
+@on_sqlite
+def test_then_hands_a_result_on(command, tmp_path):
+    command.send(line("a"), line("b", payload={"text": 1}), line("c", payload={"list": 1}))
+    script = "p=$(cat); case $p in *text*) echo words;; *list*) echo '[1]';; *) echo $p;; esac"
+    options = ("--drain", "--as", "firm", "--then", "next")
+    assert command.run("work", *options, "--", "sh", "-c", script, XDG_DATA_HOME=str(tmp_path)).code == 0
+    with Queue.open(command.url) as queue:
+        tasks = queue.tasks(queue="next", newest=False)
+    assert [task.payload for task in tasks] == [{"n": 1}, {"prompt": "words"}, {"result": [1]}]
+    assert {(task.sender, task.reply_to, task.hops) for task in tasks} == {("firm", "agent-a", 1)}
+
+
+@pytest.mark.proof
+def test_a_script_is_taken_over_inside_a_step(command, tmp_path):
+    """The next worker stores what `once` has printed meanwhile, and the script does not start again."""
+    command.environment["XDG_DATA_HOME"] = str(tmp_path)
+    (task_id,) = command.send(line("a"))
+    slow = "touch started; until [ -e go ]; do sleep 0.05; done; echo b"
+    script = f"echo run >> runs; recovery once -- echo a; recovery once -- sh -c '{slow}'; recovery once -- echo c"
+    work = ("work", "--drain", "--lease-seconds", 15, "--", "sh", "-ec", script)
+    worker = command.start(*work)
+    wait_for((command.folder / "started").exists)
+    worker.kill()
+    command.end(worker)
+    (command.folder / "go").touch()
+    command.run(*work)
+    assert (command.run("wait", task_id).out, (command.folder / "runs").read_text()) == ("a\nb\nc\n", "run\n")
