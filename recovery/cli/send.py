@@ -8,7 +8,7 @@ import secrets
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -29,6 +29,7 @@ from recovery.cli.progress import ProgressBar
 from recovery.cli.reader import SUFFIXES, Entry, MessageReader, is_message_file
 from recovery.cli.wait import answered
 from recovery.model.messages import DEFAULT_QUEUE
+from recovery.model.options import OPTIONS
 from recovery.model.validation import JSON_BYTES_MAX, checked_text
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
@@ -54,6 +55,8 @@ Continued = Annotated[
     str | None,
     typer.Option("--continue", metavar="TASK", help="Send TEXT to the conversation in which an agent did this task."),
 ]
+Key = Annotated[str | None, typer.Option("--key", metavar="KEY", help=OPTIONS["key"].description)]
+IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="skip|replace", help=OPTIONS["if_open"].description)]
 
 
 def send(
@@ -64,6 +67,8 @@ def send(
     to: Annotated[str, typer.Option("--to", metavar="QUEUE", help="The queue for the task.")] = DEFAULT_QUEUE,
     message_id: MessageId = None,
     continued: Continued = None,
+    key: Key = None,
+    if_open: IfOpen = None,
     text_option: Text = None,
     file_option: File = None,
     attachments: Attachments = None,
@@ -78,8 +83,8 @@ def send(
 
     A FILE by itself has JSON Lines, indented objects or a JSON list. A message looks like {"message_id": "m-1",
     "payload": {"n": 1}}. It may also have queue (or to), priority, delay, run_at, expires_in, deadline, max_attempts,
-    reply_to and hops. The first one that is refused ends the command, and those before it are stored. You can send the
-    whole file again: a message with a message_id is not stored twice.
+    key, if_open, reply_to and hops. The first one that is refused ends the command, and those before it are stored. You
+    can send the whole file again: a message with a message_id is not stored twice.
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")
@@ -88,6 +93,7 @@ def send(
     own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     with opened(Queue, url, table_prefix, **own) as queue:
         sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait)
+        sending.options |= {"key": key, "if_open": if_open}
         if continued is not None:
             sending.continue_task(continued, source)
         elif source.file is None:
@@ -167,6 +173,8 @@ class Sending:
     to: str
     as_json: bool
     waits: bool
+    options: dict[str, Any] = field(default_factory=dict)
+    """Of a text, and of each message in a file that does not set them."""
     awaited: list[str] = field(default_factory=list)
     _bar: ProgressBar = field(default_factory=ProgressBar)
     _stored: int = 0
@@ -175,7 +183,9 @@ class Sending:
     def send_text(self, prompt: str, message_id: str | None) -> None:
         """Store one message with a text."""
         message_id = secrets.token_hex(12) if message_id is None else message_id
-        self._report([self.queue.send(self.to, {"prompt": prompt}, message_id=message_id)], [message_id])
+        self._report(
+            [self.queue.send(self.to, {"prompt": prompt}, message_id=message_id, **self.options)], [message_id]
+        )
 
     def continue_task(self, identity: str, source: Source) -> None:
         """Store a text as the continuation of a task."""
@@ -194,7 +204,7 @@ class Sending:
 
     def send_file(self, name: str) -> None:
         """Store the messages of a file in batches, without waiting for a batch to fill."""
-        reader = MessageReader({"sender": self.queue.settings.principal, "queue": self.to})
+        reader = MessageReader({"sender": self.queue.settings.principal, "queue": self.to, **self.options})
         with open_input(name) as stream, self._bar:
             begin = 0
             for entries in self._batches(reader, text_chunks(stream)):

@@ -41,6 +41,7 @@ class TaskFilter:
         one_of((*TASK_STATES, RETRYING)), "State", "--state STATE", "Only tasks in this state."
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks of this sender.")
+    key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")
     root: str | None = criterion(TEXT_KEY, "Chain", "--root ID", "Only the chain whose first task has this full id.")
     since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")
     until: float | None = criterion(TIME, "Until", "--until TIME", "Only tasks received before this time.")

@@ -23,6 +23,7 @@ class Recipient(Enum):
 
 SENDER: Final = Recipient.SENDER
 ReplyTo = str | None | Literal[Recipient.SENDER]
+IfOpen = Literal["skip", "replace"] | None
 
 
 class Dataclass(Protocol):
@@ -48,6 +49,9 @@ class Envelope:
     its `deadline`, or `expires_in` seconds after it can be claimed (by default 7 days). It can be claimed after `delay`
     seconds, or at `run_at`. The reply goes to `reply_to`, and `None` asks for no reply. `traceparent` names the span
     that sends it (W3C Trace Context): by default, the current one of OpenTelemetry.
+
+    Tasks of a queue with the same `key` run one at a time, in order. If one of the sender's is already blocked,
+    `if_open="skip"` cancels the new task, and `"replace"` the blocked ones.
     """
 
     message_id: str
@@ -64,6 +68,8 @@ class Envelope:
     run_at: float | datetime | None = field(default=None, kw_only=True)
     reply_to: ReplyTo = field(default=SENDER, kw_only=True)
     traceparent: str | None = field(default=None, kw_only=True)
+    key: str | None = field(default=None, kw_only=True)
+    if_open: IfOpen = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +92,8 @@ class Message:
     reply_to: ReplyTo = SENDER
     message_id: str | None = None
     traceparent: str | None = None
+    key: str | None = None
+    if_open: IfOpen = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +137,7 @@ class Claim:
     checkpoint: Any = field(default=None, repr=False, hash=False)
     available_at: float = field(default=0.0, repr=False, compare=False, kw_only=True)
     traceparent: str | None = field(default=None, repr=False)
+    key: str | None = field(default=None, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +222,7 @@ class Task:
     root: str | None = None
     traceparent: str | None = field(default=None, repr=False)
     caller: str | None = None
+    key: str | None = None
     principal: str = former_field()
     last_owner: str | None = former_field()
 

@@ -10,13 +10,15 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.fields import TIME, Rule, integer, seconds
+from recovery.model.fields import TEXT_KEY, TIME, Rule, integer, one_of, seconds
 from recovery.model.traces import TRACEPARENT
 
 EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
 ATTEMPTS_MAX: Final = 10
 PRIORITY_MAX: Final = 9
+SKIP: Final = "skip"
+REPLACE: Final = "replace"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +58,13 @@ class Options:
         is_timing=True,
     )
     deadline: float | None = option(None, TIME, "Instead, when it expires.", is_timing=True)
+    key: str | None = option(None, TEXT_KEY, "Tasks of a queue with the same key run one at a time, in order.")
+    if_open: str | None = option(
+        None,
+        one_of((SKIP, REPLACE)),
+        "If a task of yours already waits for this key: skip the new task, or replace the waiting one.",
+        is_timing=True,
+    )
     traceparent: str | None = option(
         None, TRACEPARENT, "The span that sends it (W3C Trace Context).", is_content=False, is_shown=False
     )
@@ -79,6 +88,8 @@ def checked_options(envelope: object) -> dict[str, Any]:
         value = getattr(envelope, name)
         if value is not spec.default and (value is not None or not spec.is_timing):
             options[name] = spec.rule.check(value, name)
+    if "if_open" in options and "key" not in options:
+        raise InvalidEnvelope("if_open applies to the tasks of a key. Give a key too.", field="if_open")
     return options
 
 

@@ -15,6 +15,7 @@ from recovery.model import states
 from recovery.model.messages import Reply, Task, Transition
 from recovery.model.options import describe_options
 from recovery.operations.attention import obstacle_in
+from recovery.operations.key_stories import place_in_line, with_blocking
 from recovery.operations.listing import find_task
 from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository
 from recovery.repositories.base import Repository
@@ -138,6 +139,7 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
         ending=_ending(task),
         delivery=_delivery(task, reply, row.now),
         next=_latest_retry(repository, task)
+        or place_in_line(repository, row)
         or _waits_for(connection, settings, task, row.now)
         or _next(task, reply, row.now, settings),
         task=task,
@@ -148,7 +150,7 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
 
 def _timeline(row: Any, reply_row: Any, task: Task, attempts: Sequence[Any]) -> Iterator[Transition]:
     """All state changes. The row has its last claim, the journal those before."""
-    yield from _changes(TASK, row, row.received_at, attempts, task.reason)
+    yield from with_blocking(row, _changes(TASK, row, row.received_at, attempts, task.reason))
     for action in attempts:
         if action.subject == RETRY:
             changes = (task.state, RETRIED, action.owner or None, row.fence, row.attempts, action.reason or None)
@@ -206,7 +208,7 @@ def _received(task: Task) -> str:
 
 def _work(task: Task, now: float) -> str:
     if task.owner is None:
-        return "not claimed yet" if task.state == states.PENDING else "never claimed"
+        return "not claimed yet" if task.state in states.TASK_OPEN else "never claimed"
     attempts = f"attempt {task.attempts} of {task.max_attempts}" if task.attempts else "no attempt counted"
     if task.state == states.RUNNING:
         return f"claimed by {task.owner!r} with fence {task.fence}, {_lease(task, now)}; {attempts}"

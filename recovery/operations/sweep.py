@@ -9,6 +9,8 @@ import sqlalchemy as sa
 
 from recovery.repositories.callers import CallerRepository
 from recovery.repositories.cancellations import CancellationRepository
+from recovery.repositories.keys import KeyRepository
+from recovery.repositories.tasks import TaskRepository
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions
 
@@ -17,7 +19,7 @@ CALLERS_MAX: Final = 100
 
 
 def sweep(transactions: Transactions, settings: Settings) -> None:
-    """Cancel open calls whose caller has ended, and wake suspended tasks that have no open call."""
+    """Cancel open calls whose caller has ended, wake suspended tasks that have no open call, and pass on keys."""
 
     def callers(connection: sa.Connection) -> CallerRepository:
         return CallerRepository(connection, settings)
@@ -31,6 +33,17 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
     while forgotten:
         transactions.write(wake, repeatable=True)
         forgotten = forgotten[CALLERS_MAX:]
+    _pass_keys(transactions, settings)
+
+
+def _pass_keys(transactions: Transactions, settings: Settings) -> None:
+    def pass_keys(connection: sa.Connection) -> None:
+        TaskRepository(connection, settings).pass_keys(names[:CALLERS_MAX])
+
+    names = transactions.read(lambda connection: KeyRepository(connection, settings).abandoned(), by_index=True)
+    while names:
+        transactions.write(pass_keys, repeatable=True)
+        names = names[CALLERS_MAX:]
 
 
 def cancel_calls(runner: Transactions | Savepoints, settings: Settings, callers: Sequence[int], by: str | None) -> None:

@@ -10,6 +10,7 @@ from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, U
 from recovery.model.messages import Claim
 from recovery.model.steps import NewStep
 from recovery.model.validation import checked_text
+from recovery.repositories.keys import KeyRepository, keys_of
 from recovery.repositories.steps import StepRefused, StepRepository
 
 DRAIN_AFTER_SECONDS: Final = 10.0
@@ -47,7 +48,7 @@ class ExchangeRepository(StepRepository):
 
     def _apply_all(self, updates: Sequence[Update]) -> tuple[Updated, ...]:
         """Renewals and results are the usual updates, and share their statements."""
-        rows = self.lock([update.claim.task_id for update in updates], skip_locked=True)
+        rows = self._lock_with_keys(updates)
         lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
         skipped = [update.claim.task_id for update in updates if update.claim.task_id not in rows]
         unlocked = self.stored_batch(skipped) if skipped else {}
@@ -74,6 +75,20 @@ class ExchangeRepository(StepRepository):
         self.update(self.table, renewed, lease_until=lease_until)
         self._end(states.DONE, finished)
         return tuple(answers)
+
+    def _lock_with_keys(self, updates: Sequence[Update]) -> dict[str, Any]:
+        """Lock the tasks that are free. Leave out those whose end needs a key that a sender keeps locked."""
+        rows = self.lock([update.claim.task_id for update in updates], skip_locked=True)
+        needs = {
+            row.task_id: keys_of([row, *update.then])
+            for update in updates
+            if (row := rows.get(update.claim.task_id)) and (row.key or update.then)
+            if update.action is not Action.RENEW and row.state in states.TASK_ACTIVE
+        }
+        if not (names := {name for keys in needs.values() for name in keys}):
+            return rows
+        busy = KeyRepository(self.connection, self.settings).busy(names)
+        return {task_id: row for task_id, row in rows.items() if busy.isdisjoint(needs.get(task_id, ()))}
 
     def _resume_or_answer(self, row: Any, update: Update, *, is_locked: bool) -> Any:
         """Return the row of a resumed claim, or the answer. Done and lost are final, so they need no lock."""

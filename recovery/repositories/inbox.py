@@ -33,6 +33,7 @@ from recovery.model.traces import current_traceparent
 from recovery.model.validation import checked_int, checked_text, encoded_json, without_models
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import BUDGET
+from recovery.repositories.keys import Holders, KeyRepository, Start, keys_of
 from recovery.repositories.outbox import OutboxRepository
 from recovery.storage import topics
 from recovery.storage.backends.sql import server_time
@@ -97,6 +98,9 @@ class InboxRepository(Repository):
         """Insert the messages that are not stored yet, with their tasks. Return their numbers by task id."""
         names = ("task_id", "sender", "message_id", "fingerprint", "payload", "hops", *_options_in(self.tables.inbox))
         values = [{name: getattr(message, name) for name in names} | message.place() for message in messages]
+        # Keys are locked first, so that the numbers of a key's tasks are in the order of their commits.
+        keys = KeyRepository(self.connection, self.settings)
+        holders = keys.lock(keys_of(messages))
         insert = _insert_new(self.tables.inbox, self.backend.insert_new)
         rows = self.backend.insert(self.connection, insert, values).all()
         numbers = {row.task_id: row.number for row in rows}
@@ -104,22 +108,37 @@ class InboxRepository(Repository):
             now = host_time(self.connection, self.settings.clock)
             if now is None:
                 now = max(row.now for row in rows)  # PostgreSQL's clock
-            self._create_tasks([(numbers[one.task_id], one) for one in messages if one.task_id in numbers], now)
+            self._create_tasks(
+                [(numbers[one.task_id], one) for one in messages if one.task_id in numbers], holders, now
+            )
+        keys.forget_free(holders)
         return numbers
 
-    def _create_tasks(self, messages: Sequence[tuple[int, NewMessage]], now: float) -> None:
-        """Create a task for each message. One that comes too late, or came through too many agents, ends at once."""
-        tasks, replies = [], []
-        too_many = self._beyond_budget(messages)
+    def _starts(self, messages: Sequence[tuple[int, NewMessage]], holders: Holders, now: float) -> dict[int, Start]:
+        """Return how tasks start unless they are pending. One that is late, or beyond a limit, ends at once."""
+        starts: dict[int, Start] = {}
+        too_many, keyed = self._beyond_budget(messages), []
         for number, message in messages:
-            state, reason = states.ASKED if message.max_attempts == QUESTION_ATTEMPTS else states.PENDING, None
             available_at, deadline = message.times(now)
             if deadline <= available_at:
-                state, reason = states.EXPIRED, states.DEADLINE_REACHED
+                starts[number] = states.EXPIRED, states.DEADLINE_REACHED
             elif message.hops >= self.settings.max_hops:
-                state, reason = states.HOP_LIMIT, states.HOPS_REACHED
+                starts[number] = states.HOP_LIMIT, states.HOPS_REACHED
             elif message.parent is not None and not message.is_retry and number in too_many:
-                state, reason = states.HOP_LIMIT, states.CHAIN_REACHED
+                starts[number] = states.HOP_LIMIT, states.CHAIN_REACHED
+            elif message.max_attempts == QUESTION_ATTEMPTS:
+                starts[number] = states.ASKED, None
+            elif message.key is not None:
+                keyed.append((number, message))
+        return starts | KeyRepository(self.connection, self.settings).line_up(keyed, holders, now) if keyed else starts
+
+    def _create_tasks(self, messages: Sequence[tuple[int, NewMessage]], holders: Holders, now: float) -> None:
+        """Create a task for each message."""
+        tasks, replies = [], []
+        starts = self._starts(messages, holders, now)
+        for number, message in messages:
+            state, reason = starts.get(number, (states.PENDING, None))
+            available_at, deadline = message.times(now)
             if reason is not None:
                 replies.append((number, message.reply_to, canonical_json(reason)))
             tasks.append(
@@ -131,6 +150,7 @@ class InboxRepository(Repository):
                     "deadline": deadline,
                     "reply_to": message.reply_to,
                     "caller": None if message.caller is None else message.caller.number,
+                    "key_taken_at": now if message.key is not None and state == states.PENDING else None,
                     "state": state,
                     "available_at": available_at,
                     "ended_at": None if reason is None else now,

@@ -28,7 +28,7 @@ OVERDUE_MAX: Final = 100
 """How many overdue rows a claim updates first (clause 3.6)."""
 DECISIVE: Final = (
     "number", "state", "fence", "owner", "attempts", "claimed_at", "lease_until",
-    "queue", "max_attempts", "deadline", "reply_to", "resumes", "caller",  # of tasks
+    "queue", "max_attempts", "deadline", "reply_to", "resumes", "caller", "key",  # of tasks
     "failing_since", "ended_at", "last_error",  # of replies
 )  # fmt: skip
 """The columns that decide what may happen to a row."""
@@ -108,10 +108,14 @@ class LeaseRepository(Repository):
                 rows: list[Any] = []
                 for overdue in _lock_overdue(self.table, self.open_states):
                     rows += self.execute(overdue, limit=OVERDUE_MAX - len(rows))
-                self.update_overdue(rows)
+                self.update_overdue(self._unhindered(rows))
         except Exception as error:
             if self.connection.invalidated or not backends.is_database_error(error):
                 raise
+
+    def _unhindered(self, rows: Sequence[Any]) -> Sequence[Any]:
+        """Return those overdue rows that a claim can update without a long wait."""
+        return rows
 
     def claim_rows(self, rows: Sequence[Any], owner: str, lease_seconds: float, **values: Any) -> float:
         """Give locked rows to a new owner, and return the end of the lease. `values` are stored too."""

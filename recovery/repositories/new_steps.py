@@ -62,6 +62,11 @@ def _call(message: Message, place: str, settings: Settings) -> NewMessage:
     call = listed_message(message, "messages", settings)
     if message.message_id is not None:
         raise InvalidEnvelope("A call gets its id from its step. Leave out message_id.", field="message_id")
+    if message.key is not None:
+        raise InvalidEnvelope(
+            "A call takes no key, because it could wait for its own caller. Give the key to the calling task.",
+            field="key",
+        )
     if message.reply_to not in (SENDER, None):
         raise InvalidEnvelope("The result of a call goes to its caller. Leave out reply_to.", field="reply_to")
     if message.deadline is None and message.expires_in is None:

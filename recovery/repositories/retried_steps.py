@@ -51,9 +51,11 @@ class RetriedSteps(Repository):
         return bool(set(called.scalars()) - {None, *(row.task_id for row in chain)})
 
     def copy(self, old: int, new: int, calls: Mapping[str, str]) -> None:
-        """Copy the steps of a task. `calls` has the task ids that replace others."""
+        """Copy the steps of a task, perhaps over themselves. `calls` has the task ids that replace others."""
         steps = self.tables.steps
-        rows = self.execute(sa.select(steps).where(steps.c.number == old))
+        rows = self.execute(sa.select(steps).where(steps.c.number == old)).all()
+        if old == new:
+            self.connection.execute(sa.delete(steps).where(steps.c.number == old))
         self.insert(
             steps, [row._asdict() | {"number": new, "called": calls.get(row.called, row.called)} for row in rows]
         )

@@ -119,7 +119,29 @@ def _create_retries(tasks: TaskRepository, rows: Sequence[Any], retry: _Retry, c
     for number, last_step in last_steps.items():
         old, new = messages[number].parent, tasks.stored(messages[number].task_id)
         calls = last_step.calls if new.state in states.TASK_OPEN else []
+        if new.state == states.BLOCKED:  # Its calls must not run before its turn: see `continue_retries`.
+            _cancel_calls(tasks, calls, retry.by)
+            calls = []
         steps.copy(old.number, new.number, _retry_calls(tasks, calls, retry, old, new))
+
+
+def _cancel_calls(tasks: TaskRepository, calls: Sequence[str], by: str | None) -> None:
+    """Cancel those calls that are still open, and theirs."""
+    if unfinished := [row for row in lock_latest(tasks, calls).values() if row.state != states.DONE]:
+        tasks.cancel_rows(unfinished, by, states.CALLER_ENDED)
+        last_steps = RetriedSteps(tasks.connection, tasks.settings).last_steps([row.number for row in unfinished])
+        _cancel_calls(tasks, [call for step in last_steps.values() for call in step.calls], by)
+
+
+def continue_retries(tasks: TaskRepository, numbers: Sequence[int]) -> None:
+    """Retry the calls of tasks that have just got their key. Only a retry has steps by then."""
+    steps, inbox = RetriedSteps(tasks.connection, tasks.settings), tasks.tables.inbox
+    for number, last_step in steps.last_steps(numbers).items():
+        if unfinished := [row for row in tasks.stored_batch(last_step.calls).values() if row.state != states.DONE]:
+            new = tasks.stored(tasks.execute(sa.select(inbox.c.task_id).where(inbox.c.number == number)).scalar_one())
+            retry = _Retry(None, None, new.deadline - new.received_at, from_start=False)
+            old = tasks.stored(unfinished[0].caller_id)
+            steps.copy(number, number, _retry_calls(tasks, last_step.calls, retry, old, new))
 
 
 def _make_call(message: NewMessage, old_caller: Any, new_caller: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from recovery.model.options import STORED_OPTIONS
 from recovery.repositories.base import is_among
 from recovery.repositories.leases import claimable_rows
 from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables
+from recovery.storage.schema import Tables, in_state
 
 TASK_FIELDS: Final = frozenset(Task.__slots__)
 CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.__slots__)
@@ -90,6 +91,13 @@ def stored_tasks(tables: Tables) -> sa.Select[Any]:
 def tasks_by_id(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
     """Select the stored tasks `:task_ids`."""
     return stored_tasks(tables).where(is_among(tables.inbox.c.task_id, "task_ids", is_one=is_one))
+
+
+def any_open(tasks: sa.Table, queues: Sequence[str]) -> sa.Select[Any]:
+    """Select whether these queues have an open task."""
+    of_queues = sa.exists().where(tasks.c.queue.in_(queues))
+    any_parked = of_queues.where(in_state(tasks, *states.TASK_PARKED), tasks.c.state != states.ASKED)
+    return sa.select(of_queues.where(in_state(tasks, *states.TASK_ACTIVE)) | any_parked)
 
 
 UNREADABLE: Final[Any] = object()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -32,11 +32,13 @@ from recovery.repositories.inbox import (
     make_child,
 )
 from recovery.repositories.journal import CANCEL, TASK, JournalRepository, Kind
+from recovery.repositories.keys import KeyRepository, held_by
 from recovery.repositories.leases import LeaseRepository, fenced
 from recovery.repositories.outbox import OutboxRepository
-from recovery.repositories.retries import lock_latest, retry_tasks
+from recovery.repositories.retries import continue_retries, lock_latest, retry_tasks
 from recovery.repositories.task_rows import (
     UNREADABLE,
+    any_open,
     as_claim,
     as_task,
     claimable_tasks,
@@ -44,7 +46,6 @@ from recovery.repositories.task_rows import (
     isolated_tasks,
     tasks_by_id,
 )
-from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
 
 CHECKPOINT_BYTES_MAX: Final = 65_536
@@ -63,6 +64,7 @@ class TaskRepository(LeaseRepository):
         super().__init__(connection, settings)
         self.table = self.tables.tasks
         self.claimable = claimable_tasks(self.tables)
+        self._new_holders: set[int] = set()
 
     def is_late(self, row: Any) -> bool:
         return bool(row.state in states.TASK_OPEN and row.deadline <= row.now)
@@ -331,6 +333,17 @@ class TaskRepository(LeaseRepository):
         outbox.add([(row.number, row.reply_to, result) for row, result in ended], now)
         if callers := {row.caller for row, _ in ended if row.caller is not None}:
             self._wake(callers)
+        if keys := held_by((row for row, _ in ended), self._new_holders):
+            self.pass_keys(keys)
+
+    def pass_keys(self, names: Collection[str]) -> None:
+        """Let the next task of each key run, if the holder has ended."""
+        if holders := KeyRepository(self.connection, self.settings).pass_on(names):
+            self._new_holders.update(holders)
+            continue_retries(self, holders)
+
+    def _unhindered(self, rows: Sequence[Any]) -> Sequence[Any]:
+        return KeyRepository(self.connection, self.settings).without_busy(rows)
 
     def _wake(self, callers: set[int]) -> None:
         CallerRepository(self.connection, self.settings).wake(callers)
@@ -365,12 +378,7 @@ class TaskRepository(LeaseRepository):
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is open. A question is in no queue."""
-        tasks = self.tables.tasks
-        of_queues = sa.exists().where(tasks.c.queue.in_(checked_names(queues, "queues")))
-        any_parked = of_queues.where(in_state(tasks, *states.TASK_PARKED), tasks.c.state != states.ASKED)
-        return bool(
-            self.execute(sa.select(of_queues.where(in_state(tasks, *states.TASK_ACTIVE)) | any_parked)).scalar()
-        )
+        return bool(self.execute(any_open(self.table, checked_names(queues, "queues"))).scalar())
 
 
 def checked_checkpoint(claim: Claim, data: Any) -> str:

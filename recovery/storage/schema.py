@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0007"
+VERSION: Final = "0008"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -43,6 +43,7 @@ class Tables:
         self.receipts = _receipts(metadata, prefix)
         self.checkpoints = _checkpoints(metadata, prefix)
         self.steps = _steps(metadata, prefix)
+        self.task_keys = _task_keys(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
         self.workers = _workers(metadata, prefix)
@@ -118,7 +119,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
 
     `resumes` counts how often the last claim was resumed, and is -1 if it cannot be resumed any more.
     `isolated_at` is set if its process has died, so that its next attempt must run alone.
-    `caller` is the number of the task that waits for this one.
+    `caller` is the number of the task that waits for this one. `key_taken_at` is when it became its key's holder.
     """
     table = sa.Table(
         f"{prefix}tasks",
@@ -134,6 +135,8 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         *_lease_columns(journal),
         sa.Column("isolated_at", Seconds),
         sa.Column("caller", sa.BigInteger),
+        sa.Column("key", Key),
+        sa.Column("key_taken_at", Seconds),
         *_lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED),
         sa.CheckConstraint("attempts <= max_attempts", name="attempts"),
     )
@@ -142,6 +145,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_ACTIVE)  # PostgreSQL wants the parentheses.
     _index(table, "bad_ends", (table.c.state, table.c.ended_at), *states.TASK_BAD_ENDS)
     _index(table, "parked", (table.c.deadline, table.c.state, table.c.queue), *states.TASK_PARKED)
+    _index(table, "blocked", (table.c.queue, table.c.key, table.c.number), states.BLOCKED)
     _index(table, "open_calls", (table.c.caller,), condition="caller IS NOT NULL AND ended_at IS NULL")
     where = sa.text("state = 'pending' AND isolated_at IS NOT NULL")
     sa.Index(
@@ -231,6 +235,18 @@ def _steps(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("content", Key, nullable=False),
         sa.Column("called", Key),
         sa.Column("value", sa.Text),
+    )
+
+
+def _task_keys(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The keys that have an open task. `name` joins the queue and the key, and `holder` is the number of a task."""
+    return sa.Table(
+        f"{prefix}task_keys",
+        metadata,
+        sa.Column("name", Key, primary_key=True),
+        sa.Column("queue", Key, nullable=False),
+        sa.Column("key", Key, nullable=False),
+        sa.Column("holder", sa.BigInteger),
     )
 
 

@@ -75,3 +75,12 @@ def test_wait(command):
     assert (bad.code, bad.out, "The task is failed" in bad.err) == (1, "", True)
     assert (still_open.code, still_open.out, "has not ended yet" in still_open.err) == (1, "", True)
     assert "'code', but no worker serves the queue" in still_open.err
+
+
+@on_sqlite
+def test_a_key_is_for_the_text_and_for_lines_without_their_own(command):
+    keyed = ("send", "--as", "agent-a", "--key", "k", "--if-open", "skip")
+    command.run(*keyed, "The holder.")
+    command.run(*keyed, stdin="\n".join([line("a"), line("b"), line("c", key="own")]))
+    counts = command.counts()
+    assert (counts.open["pending"], counts.open["blocked"], counts.ended["cancelled"]) == (2, 1, 1)

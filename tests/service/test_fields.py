@@ -10,7 +10,7 @@ from recovery.model.options import OPTIONS, STORED_OPTIONS
 from recovery.remote import RemoteQueue
 from tests.plugins.commands import on_sqlite
 
-SAMPLES = {"traceparent": f"00-{1:032}-{2:016}-01", "run_at": 1500.0, "deadline": 5000.0}
+SAMPLES = {"traceparent": f"00-{1:032}-{2:016}-01", "run_at": 1500.0, "deadline": 5000.0, "if_open": "skip"}
 """A value for each option that does not take just any text or small number."""
 
 
@@ -47,7 +47,8 @@ def test_6_10_every_option_arrives(remote, open_queue):
     """By `send` and by `then`, and a retry keeps it. The same message sent to the database is a duplicate."""
     queue = open_queue(principal="shop", allowed_sources={"shop"})
     for name, spec in OPTIONS.items():
-        option = {name: SAMPLES.get(name, "sample" if spec.rule.schema["type"] == "string" else 7)}
+        option = {name: SAMPLES.get(name, "sample" if spec.rule.schema.get("type") == "string" else 7)}
+        option |= {"key": "its own"} if name == "if_open" else {}
         task_id = remote.send("default", {}, message_id=name, **option).task_id
         assert queue.receive(Envelope(name, "shop", {}, **option), AuthContext("shop")).duplicate
         assert remote.cancel(task_id)

@@ -30,6 +30,7 @@ class Reading(MethodsBase):
         state: str | None = None,
         queue: str | None = None,
         sender: str | None = None,
+        key: str | None = None,
         root: str | None = None,
         message_id: str | None = None,
         since: float | datetime | None = None,

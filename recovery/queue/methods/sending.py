@@ -8,7 +8,18 @@ from datetime import datetime
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, Ack, AuthContext, Claim, Envelope, Message, Payload, ReplyTo
+from recovery.model.messages import (
+    DEFAULT_QUEUE,
+    SENDER,
+    Ack,
+    AuthContext,
+    Claim,
+    Envelope,
+    IfOpen,
+    Message,
+    Payload,
+    ReplyTo,
+)
 from recovery.model.options import OPTIONS
 from recovery.queue.methods.base import MethodsBase, limited
 from recovery.repositories import InboxRepository
@@ -34,6 +45,8 @@ class Sending(MethodsBase):
         reply_to: ReplyTo = SENDER,
         parent: Claim | None = None,
         traceparent: str | None = None,
+        key: str | None = None,
+        if_open: IfOpen = None,
     ) -> Ack:
         """Store a message for the queue `to`, from the principal of this queue. It is durable when this returns.
 

@@ -1,0 +1,42 @@
+"""Rows as locks: one that may not exist yet, and one that is not worth a long wait."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import Final
+
+import sqlalchemy as sa
+from sqlalchemy.dialects import postgresql, sqlite
+
+from recovery.storage.backends.postgresql import LOCK_OR_STATEMENT_TIMEOUT
+
+"""PostgreSQL reports a lock timeout as a cancellation if the statement has begun to wait for its next lock."""
+SWAP_TIMEOUT: Final = sa.text(
+    "WITH old AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout) "
+    "SELECT timeout, set_config('lock_timeout', :timeout, true) FROM old"
+)
+
+
+@cache
+def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
+    """Return an INSERT that locks a row that exists already, and writes only `column` to it. It returns all rows."""
+    insert = sqlite.insert(table) if dialect == "sqlite" else postgresql.insert(table)
+    changes = {column: insert.excluded[column]}
+    return insert.on_conflict_do_update(index_elements=list(table.primary_key), set_=changes).returning(*table.c)
+
+
+def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: int) -> bool:
+    """Call `lock`, and undo it if it has to wait longer. On SQLite a writer has all locks already."""
+    if connection.dialect.name == "sqlite":
+        return True
+    try:
+        with connection.begin_nested():
+            before = connection.scalar(SWAP_TIMEOUT, {"timeout": str(wait_ms)})
+            lock()
+            connection.execute(SWAP_TIMEOUT, {"timeout": before})
+    except sa.exc.DBAPIError as error:
+        if getattr(error.orig, "sqlstate", None) not in LOCK_OR_STATEMENT_TIMEOUT:
+            raise
+        return False
+    return True
