@@ -46,6 +46,7 @@ from recovery.model.messages import (
     WorkerStatus,
 )
 from recovery.model.overview import Concern, Overview
+from recovery.model.schedules import Schedule, Skip
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import Counts, Explanation
 from recovery.operations.maintenance import restore
@@ -108,9 +109,11 @@ __all__ = [
     "Reconciled",
     "RecoveryError",
     "Reply",
+    "Schedule",
     "SchemaMismatch",
     "Settings",
     "Settlement",
+    "Skip",
     "StatementFailed",
     "Task",
     "TaskRepository",

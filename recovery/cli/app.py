@@ -22,6 +22,7 @@ from recovery.operations.explain import printable
 GROUPS: Final = {
     "Send and work": {
         "send": ("send:send", "Send a text, or a file of messages."),
+        "schedule": ("schedule:schedules", "Send a task at the times of a cron expression."),
         "wait": ("wait:wait", "Wait for a task, and print its result."),
         "work": ("work:work", "Run a handler, a program or an agent for each task."),
         "deliver": ("deliver:deliver", "Deliver replies to receivers."),

@@ -52,6 +52,7 @@ TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="What the names o
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, which is recorded.")]
 Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reason, which is recorded.")]
+Check = Annotated[bool, typer.Option("--check", hidden=True, help="For `recovery up`: only check the options.")]
 TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 
 ID_CHARACTERS: Final = 12

@@ -14,10 +14,13 @@ NO_WORKER: Final = "no_worker"
 REPLIES_DEAD: Final = "replies_dead"
 REPLIES_RETRYING: Final = "replies_retrying"
 REPLIES_STALLED: Final = "replies_stalled"
+SCHEDULES_BROKEN: Final = "schedules_broken"
+SCHEDULES_LATE: Final = "schedules_late"
 KINDS: Final = (
     QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER,
     *states.TASK_BAD_ENDS, states.RETRYING,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
+    SCHEDULES_BROKEN, SCHEDULES_LATE,
 )  # fmt: skip
 
 

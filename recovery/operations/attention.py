@@ -23,6 +23,7 @@ from recovery.operations.listing import has_state, list_queues
 from recovery.repositories import OutboxRepository, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import RETRY
+from recovery.repositories.schedules import ScheduleRepository
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
@@ -36,6 +37,7 @@ BAD_ENDS: Final = {
 COLLECTS_SECONDS: Final = WEEK_SECONDS
 """For how long after its last delivery a recipient is expected to collect its replies."""
 STALLED_MINUTES: Final = 5
+SCHEDULE_LATE_SECONDS: Final = 120
 EXAMPLES_MAX: Final = 10
 REASON_CHARACTERS: Final = 160
 LARGE_TASKS: Final = 50_000
@@ -57,7 +59,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     queues = list_queues(connection, settings, with_ended=False)
     workers = [worker for worker in WorkerRepository(connection, settings).seen() if worker.is_alive]
     to_deliver, of_replies = survey.replies()
-    concerns = (*_blocked(queues, workers), *survey.failures(None), *of_replies)
+    concerns = (*_blocked(queues, workers), *survey.failures(None), *of_replies, *survey.schedules())
     return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
 
 
@@ -167,6 +169,16 @@ class _Survey(Repository):
                 )
         return to_deliver, concerns
 
+    def schedules(self) -> Iterator[Concern]:
+        """Yield the schedules that cannot fire, and those that nothing fires."""
+        due = ScheduleRepository(self.connection, self.settings).due(self.now)
+        if broken := [row for row in due if row.error]:
+            sentence = f"{_schedules(broken)} cannot fire: {_short(broken[0].error)}"
+            yield Concern(kinds.SCHEDULES_BROKEN, len(broken), sentence, suggested("schedule list"))
+        if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
+            sentence = f"{_schedules(late)} did not fire on time: that needs a running worker or service"
+            yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, suggested("serve"))
+
     def is_large(self) -> bool:
         number = self.tables.tasks.c.number
         first, last = (sa.select(end(number)).scalar_subquery() for end in (sa.func.min, sa.func.max))
@@ -194,6 +206,10 @@ class _Survey(Repository):
             reason = sa.select(outbox.c.result).where(outbox.c.number == rows[0].number)
             error = json.loads(self.execute(reason).scalar() or "null")
         return _Rows(self._count(condition), tuple(row.task_id or "" for row in rows), error or "")
+
+
+def _schedules(rows: Sequence[Any]) -> str:
+    return f"The schedule {rows[0].name!r}" + (f" and {len(rows) - 1} more" if len(rows) > 1 else "")
 
 
 def _replies(count: int) -> str:

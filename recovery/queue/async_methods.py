@@ -84,3 +84,8 @@ class AsyncMethods(Awaiting, FormerQuiet):
     claim_reply_batch = awaited(Methods.claim_reply_batch)
     settle_batch = awaited(Methods.settle_batch)
     run = awaited(Methods.run)
+    add_schedule = awaited(Methods.add_schedule)
+    schedules = awaited(Methods.schedules)
+    pause_schedule = awaited(Methods.pause_schedule)
+    unpause_schedule = awaited(Methods.unpause_schedule)
+    remove_schedule = awaited(Methods.remove_schedule)

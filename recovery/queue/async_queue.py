@@ -137,6 +137,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
 
     _kind = Queue
 
+    fire_schedules = awaited(Queue.fire_schedules)
     reconcile = awaited(Queue.reconcile)
     purge = awaited(Queue.purge)
     backup = awaited(Queue.backup)

@@ -26,7 +26,7 @@ from recovery.model.messages import (
     Verdict,
 )
 from recovery.model.validation import checked_names, checked_seconds
-from recovery.operations import maintenance
+from recovery.operations import firing, maintenance
 from recovery.operations.sweep import sweep
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
@@ -192,6 +192,13 @@ class Queue(Database, Methods, HasSession):
         replies = self._update_overdue(OutboxRepository, unsettled)
         self._sweep()
         return Reconciled(tasks, replies, tuple(unsettled))
+
+    def fire_schedules(self) -> list[Ack]:
+        """Send the tasks of the schedules whose time has come. Workers and the service do this each minute."""
+        return self._fire().acks
+
+    def _fire(self) -> firing.Fired:
+        return firing.fire_schedules(self._transactions, self.settings)
 
     def _sweep(self) -> None:
         sweep(self._transactions, self.settings)

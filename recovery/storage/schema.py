@@ -16,7 +16,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0008"
+VERSION: Final = "0009"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -45,6 +45,7 @@ class Tables:
         self.steps = _steps(metadata, prefix)
         self.task_keys = _task_keys(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
+        self.schedules = _schedules(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
         self.workers = _workers(metadata, prefix)
         # Alembic creates and updates this one. `check_schema` explains its second column.
@@ -259,6 +260,31 @@ def _pauses(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("owner", Key),
         sa.Column("reason", sa.Text),
         sa.Column("paused_at", Seconds, nullable=False),
+    )
+
+
+def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The messages that are sent at the times of a cron expression. `options`, `skips` and `payload` are JSON."""
+    return sa.Table(
+        f"{prefix}task_schedules",
+        metadata,
+        sa.Column("name", Key, primary_key=True),
+        sa.Column("cron", sa.Text, nullable=False),
+        sa.Column("zone", sa.Text, nullable=False),
+        sa.Column("missed", Key, nullable=False),
+        sa.Column("overlap", sa.Boolean, nullable=False),
+        sa.Column("sender", Key, nullable=False),
+        sa.Column("queue", Key, nullable=False),
+        sa.Column("reply_to", Key),
+        sa.Column("options", sa.Text, nullable=False),
+        sa.Column("paused", sa.Text),
+        sa.Column("next_at", Seconds, nullable=False),
+        sa.Column("last_at", Seconds),
+        sa.Column("last_task_id", Key),
+        sa.Column("skipped", sa.BigInteger, nullable=False),
+        sa.Column("skips", sa.Text, nullable=False),
+        sa.Column("error", sa.Text),
+        sa.Column("payload", sa.Text, nullable=False),
     )
 
 

@@ -1,0 +1,51 @@
+"""A schedule, as callers get it back."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+ONCE: Final = "once"
+SKIP: Final = "skip"
+MISSED: Final = "missed"
+OVERLAP: Final = "overlap"
+LATE_SECONDS: Final = 60.0
+"""A time that nobody has fired for this long is missed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Skip:
+    """`count` times in a row that gave no task. `reason` is `missed`, or `overlap` if the last task was still open."""
+
+    first_at: float
+    last_at: float
+    count: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """A message that is sent at the times of a cron expression. Times are seconds since the epoch.
+
+    `options` are those of the message that differ from their defaults. While it is `paused`, which says by whom and
+    why, there is no `next_at`. `last_at` is the latest time that gave a task. `skipped` counts the times that gave
+    none, and `skips` has the last ten stretches of them. `error` says why it cannot fire.
+    """
+
+    name: str
+    cron: str
+    zone: str
+    missed: str
+    overlap: bool
+    sender: str
+    queue: str
+    payload: Any = field(repr=False, hash=False)
+    reply_to: str | None
+    options: dict[str, Any] = field(hash=False)
+    paused: str | None
+    next_at: float | None
+    last_at: float | None
+    last_task_id: str | None
+    skipped: int
+    skips: tuple[Skip, ...]
+    error: str | None

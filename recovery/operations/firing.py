@@ -1,0 +1,69 @@
+"""Fire the schedules whose time has come: each in its own transaction, so that a broken one stops no other."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from recovery.errors import Busy, CommitUnknown, ReadOnly, RecoveryError, StatementFailed, Unavailable
+from recovery.model.messages import Ack
+from recovery.repositories.schedules import ScheduleRepository
+from recovery.storage.settings import Settings
+from recovery.storage.transactions import Transactions
+
+ROW_LOCK_SECONDS: Final = 1.0
+MINUTE_SECONDS: Final = 60.0
+
+logger = logging.getLogger("recovery")
+
+
+class Fired(NamedTuple):
+    """The tasks that were sent, and how long it is until the next whole minute by the database's clock.
+
+    No schedule has a time before that, not even one that is added meanwhile.
+    """
+
+    acks: list[Ack]
+    next_seconds: float
+
+
+def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
+    """Fire what is due. If nothing is, this only reads. Raises Busy at the end if a schedule was locked."""
+    now, due = transactions.read(lambda connection: _look(ScheduleRepository(connection, settings)))
+    began, acks, busy = time.monotonic(), [], None
+    for row in due:
+        try:
+            acks.append(_fire(transactions, settings, row))
+        except Busy as error:
+            busy = error
+    if busy is not None:
+        raise busy
+    spent_seconds = time.monotonic() - began if settings.clock is None else 0.0
+    return Fired([ack for ack in acks if ack], MINUTE_SECONDS - now % MINUTE_SECONDS - spent_seconds)
+
+
+def _look(schedules: ScheduleRepository) -> tuple[float, Any]:
+    now = schedules.now()
+    return now, schedules.due(now)
+
+
+def _fire(transactions: Transactions, settings: Settings, row: Any) -> Ack | None:
+    try:
+        return transactions.write(
+            lambda connection: ScheduleRepository(connection, settings).fire(row.name),
+            repeatable=True,
+            row_lock_seconds=ROW_LOCK_SECONDS,
+        )
+    except (Busy, CommitUnknown, ReadOnly, Unavailable):
+        raise  # These speak of the database, and not of this schedule.
+    except Exception as error:  # noqa: BLE001 - the row may be damaged, or come from a newer release
+        reason = str(error) if isinstance(error, RecoveryError) else f"It cannot be read ({type(error).__name__})."
+    if reason != row.error:
+        with suppress(StatementFailed):  # It then shows as late.
+            transactions.write(
+                lambda connection: ScheduleRepository(connection, settings).record_error(row.name, row.next_at, reason)
+            )
+        logger.warning("The schedule %r cannot fire: %s", row.name, reason)
+    return None

@@ -1,0 +1,180 @@
+"""Schedules. A task is stored in the transaction that moves its schedule to the next time, under the row's lock."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from dataclasses import astuple, replace
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.errors import InvalidEnvelope, NotFound, PayloadCollision
+from recovery.model.canonical import canonical_json
+from recovery.model.cron import Cron
+from recovery.model.fields import one_of
+from recovery.model.messages import Ack, Message
+from recovery.model.schedules import LATE_SECONDS, MISSED, ONCE, OVERLAP, SKIP, Schedule, Skip
+from recovery.model.validation import checked_text, safe_text
+from recovery.repositories.base import Repository
+from recovery.repositories.inbox import InboxRepository, listed_message
+from recovery.repositories.task_rows import decoded
+from recovery.repositories.tasks import TaskRepository
+from recovery.storage.clock import NOW
+from recovery.storage.settings import Settings
+
+NAME_BYTES_MAX: Final = 100
+"""The name and a time stand together in a message id."""
+SKIPS_MAX: Final = 10
+
+
+def checked_schedule(
+    name: str, cron: str, message: Message, zone: str, missed: str, overlap: bool, settings: Settings
+) -> dict[str, Any]:
+    """Return the columns that define a schedule. Raises InvalidEnvelope, or Misconfigured without a principal."""
+    if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
+        sentence = f"name must have at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
+        raise InvalidEnvelope(sentence, field="name", limit=NAME_BYTES_MAX)
+    if type(overlap) is not bool:
+        raise InvalidEnvelope("overlap must be True or False.", field="overlap")
+    if type(message) is not Message:
+        raise InvalidEnvelope("message must be a Message(queue, payload).", field="message")
+    for field in ("message_id", "deadline", "run_at", "traceparent"):
+        if getattr(message, field) is not None:
+            raise InvalidEnvelope(f"{field} cannot be the same for each task of a schedule. Leave it out.", field=field)
+    checked = replace(listed_message(message, "message", settings), traceparent=None)
+    times = Cron(cron, zone)
+    times.next_after(time.time())
+    return {
+        "name": name,
+        "cron": times.expression,
+        "zone": zone,
+        "missed": one_of((ONCE, SKIP)).check(missed, "missed"),
+        "overlap": overlap,
+        "options": canonical_json(checked.changed_options()),
+        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to")},
+    }
+
+
+class ScheduleRepository(Repository):
+    """Adds, changes and fires schedules."""
+
+    def add(self, definition: dict[str, Any], *, replaces: bool) -> Schedule:
+        """Store a schedule. A replaced one keeps its pause, its history and, with the same times, its next one."""
+        table, name = self.tables.schedules, definition["name"]
+        next_at = Cron(definition["cron"], definition["zone"]).next_after(self.now())
+        insert = self.backend.insert_new(table, "name").values(**definition, next_at=next_at, skipped=0, skips="[]")
+        row = self._lock(name) or self.execute(insert.returning(table)).first() or self._lock(name)
+        if row is None:  # Another transaction has added it, and a third one has removed it.
+            return self.add(definition, replaces=replaces)
+        if changed := {column for column, value in definition.items() if getattr(row, column) != value}:
+            if not replaces:
+                raise PayloadCollision(name, "To change the schedule, use --replace (in Python, replace=True).")
+            self._set(name, definition | {"error": None} | ({"next_at": next_at} if changed & {"cron", "zone"} else {}))
+        return _schedule(self._lock(name))
+
+    def all(self) -> list[Schedule]:
+        """Return all schedules, by name."""
+        table = self.tables.schedules
+        return [_schedule(row) for row in self.execute(sa.select(table).order_by(table.c.name))]
+
+    def pause(self, name: str, by: str | None, why: str | None) -> bool:
+        """Pause a schedule. Return False if there is none."""
+        text = "paused" + (f" by {by}" if by else "") + (f": {safe_text(why)}" if why else "")
+        return self._set(name, {"paused": text})
+
+    def unpause(self, name: str) -> bool:
+        """Let a schedule go on with its first time after now. Return False if there is none."""
+        row = self._lock(name)
+        if row is not None and row.paused is not None:
+            self._set(name, {"paused": None, "error": None, "next_at": Cron(row.cron, row.zone).next_after(self.now())})
+        return row is not None
+
+    def remove(self, name: str) -> bool:
+        """Delete a schedule. Return False if there is none."""
+        return bool(self.execute(sa.delete(self.tables.schedules).where(self._is_named(name))).rowcount)
+
+    def now(self) -> float:
+        """Return the time by the database's clock."""
+        return float(self.execute(sa.select(NOW)).scalar_one())
+
+    def due(self, now: float) -> Sequence[Any]:
+        """Return `name`, `next_at` and `error` of the schedules whose time has come."""
+        table = self.tables.schedules
+        due = sa.select(table.c.name, table.c.next_at, table.c.error).order_by(table.c.name)
+        return self.execute(due.where(table.c.next_at <= now, table.c.paused.is_(None))).all()
+
+    def fire(self, name: str) -> Ack | None:
+        """Send or skip the latest time that has come, and skip those before it. Another process may have done so."""
+        row, now = self._lock(name), self.now()
+        if row is None or row.paused is not None or row.next_at > now:
+            return None
+        cron = Cron(row.cron, row.zone)
+        at, previous, earlier = cron.elapsed(row.next_at, now)
+        skips = [Skip(row.next_at, previous, earlier, MISSED)] if earlier else []
+        values: dict[str, Any] = {"next_at": cron.next_after(now), "error": None}
+        ack = None
+        if row.missed == SKIP and now - at >= LATE_SECONDS:
+            skips.append(Skip(at, at, 1, MISSED))
+        elif not row.overlap and self._is_open(row.last_task_id):
+            skips.append(Skip(at, at, 1, OVERLAP))
+        else:
+            ack = self._send(row, at)
+            values |= {"last_at": at, "last_task_id": ack.task_id}
+        self._set(name, values | _with_skips(row, skips, cron))
+        return ack
+
+    def record_error(self, name: str, next_at: float, error: str) -> None:
+        """Store why a time could not be fired, unless another process has fired it since."""
+        table = self.tables.schedules
+        self.execute(sa.update(table).where(self._is_named(name), table.c.next_at == next_at).values(error=error))
+
+    def _send(self, row: Any, at: float) -> Ack:
+        message_id = f"{row.name}@{time.strftime('%Y-%m-%dT%H:%MZ', time.gmtime(at))}"
+        options = json.loads(row.options)
+        message = Message(row.queue, decoded(row.payload), message_id=message_id, reply_to=row.reply_to, **options)
+        # The size was checked when it was added. The limit of whichever worker fires it does not count.
+        sender = Settings(principal=row.sender, json_bytes_max=len(row.payload.encode()))
+        return InboxRepository(self.connection, self.settings).receive([listed_message(message, "message", sender)])[0]
+
+    def _is_open(self, task_id: str | None) -> bool:
+        try:
+            return task_id is not None and TaskRepository(self.connection, self.settings).ended(task_id) is None
+        except NotFound:  # It was purged.
+            return False
+
+    def _lock(self, name: str) -> Any:
+        return self.execute(sa.select(self.tables.schedules).where(self._is_named(name)).with_for_update()).first()
+
+    def _set(self, name: str, values: dict[str, Any]) -> bool:
+        return bool(self.execute(sa.update(self.tables.schedules).where(self._is_named(name)).values(values)).rowcount)
+
+    def _is_named(self, name: str) -> sa.ColumnElement[bool]:
+        return self.tables.schedules.c.name == checked_text(name, "name")
+
+
+def _with_skips(row: Any, new: Sequence[Skip], cron: Cron) -> dict[str, Any]:
+    """Return the columns that record skipped times. Times in a row with the same reason share an entry."""
+    skips = _skips(row)
+    for skip in new:
+        if skips and skips[-1].reason == skip.reason and cron.next_after(skips[-1].last_at) == skip.first_at:
+            skips[-1] = replace(skips[-1], last_at=skip.last_at, count=skips[-1].count + skip.count)
+        else:
+            skips.append(skip)
+    kept = json.dumps([astuple(skip) for skip in skips[-SKIPS_MAX:]])
+    return {"skips": kept, "skipped": row.skipped + sum(skip.count for skip in new)}
+
+
+def _skips(row: Any) -> list[Skip]:
+    try:
+        return [Skip(*entry) for entry in decoded(row.skips)]
+    except TypeError:  # A damaged history is no reason to stop.
+        return []
+
+
+def _schedule(row: Any) -> Schedule:
+    """Return the record of a row. What cannot be read is left empty, so that the others can still be listed."""
+    objects = {name: decoded(getattr(row, name)) for name in ("payload", "options")}
+    values = row._asdict() | {name: value if isinstance(value, dict) else {} for name, value in objects.items()}
+    return Schedule(**values | {"skips": tuple(_skips(row)), "next_at": None if row.paused else row.next_at})
