@@ -141,7 +141,8 @@ def continue_retries(tasks: TaskRepository, numbers: Sequence[int]) -> None:
             new = tasks.stored(tasks.execute(sa.select(inbox.c.task_id).where(inbox.c.number == number)).scalar_one())
             retry = _Retry(None, None, new.deadline - new.received_at, from_start=False)
             old = tasks.stored(unfinished[0].caller_id)
-            steps.copy(number, number, _retry_calls(tasks, last_step.calls, retry, old, new))
+            if not tasks.is_late(new):
+                steps.copy(number, number, _retry_calls(tasks, last_step.calls, retry, old, new))
 
 
 def _make_call(message: NewMessage, old_caller: Any, new_caller: Any) -> None:
