@@ -19,6 +19,7 @@ from recovery.storage.migrate import migration_sql
 from recovery.storage.schema import tables
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
+from tests.upgrade import samples
 from tests.upgrade.catalogs import catalog
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -197,3 +198,20 @@ def test_9_1_files_that_cannot_be_used(engine, empty_url, tmp_path):
     (tmp_path / "text.db").write_text("This is no database. " * 100)
     with pytest.raises(Misconfigured):
         migrate(f"sqlite:///{tmp_path}/text.db")
+
+
+@only_sqlite
+def test_9_1_a_rebuilt_table_keeps_what_its_owner_has_added(empty_url):
+    samples.load("2c0ea14", empty_url)
+    samples.run_script(
+        empty_url,
+        "CREATE TABLE audit (task REFERENCES tasks ON DELETE CASCADE, note); INSERT INTO audit VALUES (1, 'old');"
+        "CREATE VIEW notes AS SELECT note FROM audit JOIN tasks ON number = task; CREATE INDEX mine ON tasks (owner);"
+        "CREATE TRIGGER noted AFTER INSERT ON Tasks BEGIN INSERT INTO audit VALUES (NEW.number, ':new'); END;",
+    )
+    migrate(empty_url)
+    with Queue.open(empty_url, principal="me") as queue:
+        queue.send("default", {})
+        with queue.engine.begin() as connection:
+            connection.exec_driver_sql("DROP INDEX mine")
+            assert set(connection.exec_driver_sql("SELECT note FROM notes").scalars()) == {"old", ":new"}

@@ -1,0 +1,63 @@
+"""Steps survive a lost connection, and find their rows by index."""
+
+import contextlib
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import Queue
+from recovery.testing import run_claimable, sent
+from tests.faults.places import at_commit, lose_answer
+from tests.faults.test_plans import analyse, engine, fill, rows_read  # noqa: F401 - a fixture
+from tests.plugins.queues import SETTINGS
+from tests.plugins.steps import Firm
+from tests.upgrade.samples import run_script
+
+
+@pytest.fixture
+def queue(backend, request, clock):
+    with Queue(request.getfixturevalue("engine"), **SETTINGS, clock=clock, principal="firm") as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_11_6_a_lost_commit_repeats_no_step(queue, moment):
+    """The function of `once` runs once and the call is sent once, whether or not the COMMIT arrived."""
+    plans = []
+
+    def plan():
+        plans.append(1)
+        at_commit(queue.engine, moment, lose_answer)
+
+    def handler(payload, task):
+        task.once(plan)
+        at_commit(queue.engine, moment, lose_answer)
+        task.call("part", {})
+
+    queue.send("default", {})
+    assert [outcome.state for outcome in run_claimable(queue, handler)] == ["suspended"]
+    assert (len(plans), len(sent(queue, "part"))) == (1, 1)
+
+
+@pytest.mark.parametrize("is_analysed", [False, True])
+def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, is_analysed):
+    fill(queue.engine)
+    run_script(
+        database_url,
+        "UPDATE tasks SET state = 'suspended', lease_until = NULL WHERE state = 'running';"
+        "UPDATE tasks SET state = 'blocked', caller = number - 1 WHERE state = 'pending';",
+    )
+    if is_analysed:
+        analyse(queue.engine)
+    many = []
+    if backend == "sqlite":
+        instructions = []
+        sa.event.listen(queue.engine, "commit", lambda _: (many.extend(instructions[20:]), instructions.clear()))
+        with queue.engine.connect() as connection:
+            connection.connection.driver_connection.set_progress_handler(lambda: instructions.append(1), 1_000)
+    with rows_read(queue.engine) if backend == "postgresql" else contextlib.nullcontext(many) as found:
+        task_id = queue.send("release", {"name": "2.0"}).task_id
+        run_claimable(queue, Firm().app)
+        assert queue.cancel(task_id)
+        assert queue.cancel(queue.retry(task_id).task_id, chain=True)
+    assert not found

@@ -1,0 +1,94 @@
+"""Calls end, people answer and callers are cancelled at the same moment (section 11)."""
+
+from functools import partial
+
+import pytest
+
+from recovery import Fenced, Message, WrongState
+from recovery.testing import run_claimable
+from tests.plugins.steps import started
+
+in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+
+
+@pytest.fixture
+def queue(open_queue):
+    return open_queue(principal="firm")
+
+
+def splits(payload, task):
+    return task.call_all([Message("part", {})] * 2)
+
+
+def asks(payload, task):
+    return task.ask("boss", "Publish?", ["yes", "no"])
+
+
+def waiting(queue, handler, rounds):
+    task_ids = [ack.task_id for ack in queue.send_all([Message("request", {})] * rounds)]
+    run_claimable(queue, handler, queues=["request"])
+    return task_ids
+
+
+def succeeds(method, *arguments):
+    try:
+        method(*arguments)
+    except (Fenced, WrongState):
+        return False
+    return True
+
+
+def test_11_4_the_second_of_two_calls_sees_the_first(queue, other, race):
+    task_id = started(queue, splits)
+    first, second = queue.claim_batch("w", 2, ["part"])
+    race(lambda methods: methods.finish(first, 1), lambda: other.finish(second, 2))
+    assert queue.task(task_id).state == "pending"
+
+
+@in_rounds
+def test_11_4_the_last_two_calls_end_together(queue, other, rival, rounds):
+    for task_id in waiting(queue, splits, rounds):
+        first, second = queue.claim_batch("w", 2, ["part"])
+        rival.at_once(partial(queue.finish, first, 1), partial(other.finish, second, 2))
+        assert queue.task(task_id).state == "pending"
+
+
+@in_rounds
+def test_11_13_two_people_answer_at_once(queue, open_queue, rival, rounds):
+    other = open_queue(operators={"deputy"})
+    for task_id, question in zip(waiting(queue, asks, rounds), queue.questions(), strict=True):
+        boss_won, deputy_won = rival.at_once(
+            partial(succeeds, queue.answer, question.task_id, "yes", "boss"),
+            partial(succeeds, other.answer, question.task_id, "no", "deputy"),
+        )
+        answered = queue.task(question.task_id)
+        assert boss_won != deputy_won
+        assert (answered.result, answered.owner) == (("yes", "boss") if boss_won else ("no", "deputy"))
+        assert queue.task(task_id).state == "pending"
+
+
+@in_rounds
+def test_11_9_cancel_races_with_the_answer(queue, other, rival, rounds):
+    """The request ends either way, and the person is told truly whether the answer was stored."""
+    for task_id, question in zip(waiting(queue, asks, rounds), queue.questions(), strict=True):
+        was_answered, was_cancelled = rival.at_once(
+            partial(succeeds, queue.answer, question.task_id, "yes", "boss"), partial(other.cancel, task_id)
+        )
+        assert (was_cancelled, queue.task(task_id).state) == (True, "cancelled")
+        assert queue.task(question.task_id).state == ("done" if was_answered else "cancelled")
+
+
+@in_rounds
+def test_11_8_cancel_and_retry_race_with_the_end_of_the_calls(queue, other, rival, rounds):
+    """A call is either kept or done again."""
+
+    def cancel_and_retry(task_id):
+        other.cancel(task_id)
+        return other.retry(task_id).task_id
+
+    task_ids = waiting(queue, splits, rounds)
+    for task_id, claims in [(task_id, queue.claim_batch("w", 2, ["part"])) for task_id in task_ids]:
+        finish = (succeeds(queue.finish, claim, 1) for claim in claims)
+        finished, retry_id = rival.at_once(partial(sum, finish), partial(cancel_and_retry, task_id))
+        again = queue.finish_batch((claim, 1) for claim in queue.claim_batch("w", 2, ["part"]))
+        assert (finished + len(again), queue.task(retry_id).state) == (2, "pending")
