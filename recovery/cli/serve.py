@@ -22,7 +22,7 @@ from recovery.cli.terminal import clock_time, table
 from recovery.cli.work import work
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
-from recovery.worker.chores import chores
+from recovery.worker.chores import Chores
 from recovery.worker.processes import Job, Note, Processes
 
 GRACE_SECONDS: Final = 10.0
@@ -101,7 +101,7 @@ def service_job(
             uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=3, timeout_keep_alive=KEEP_ALIVE_SECONDS)
         )
         service.is_ending = lambda: server.should_exit
-        with opened_when_there(Queue, url, table_prefix) as queue, chores(queue):
+        with opened_when_there(Queue, url, table_prefix) as queue, Chores(queue).running():
             server.run([listener])
         return 0
 

@@ -2,36 +2,75 @@
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from recovery.errors import RecoveryError
 from recovery.queue import Queue
+from recovery.storage.settings import is_service
 from recovery.worker.loop import NO_ANSWER, logger
 
 SWEEP_SECONDS: Final = 60.0
+RETRY_SECONDS: Final = 5.0
+MARGIN_SECONDS: Final = 0.01
+"""To wake just before the minute would cost a second look."""
 
 
-@contextmanager
-def chores(queue: Queue) -> Iterator[None]:
-    """Sweep once a minute while the block runs."""
-    has_ended = threading.Event()
+class Chores:
+    """Fires schedules at each whole minute, and sweeps once a minute. The service does both for its clients."""
 
-    def repeat() -> None:
-        while not has_ended.wait(SWEEP_SECONDS):
-            try:
-                queue._sweep()
-            except NO_ANSWER:
-                continue  # The worker or the service reports the outage.
-            except RecoveryError as error:
-                logger.warning("The sweep has failed, and is tried again in a minute: %s", error)
+    def __init__(self, queue: Queue) -> None:
+        self._queue, self._clock = queue, queue.settings.clock
+        self._fire_at = math.inf if is_service(queue._url()) else -math.inf
 
-    thread = threading.Thread(target=repeat, name="recovery-chores", daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        has_ended.set()
-        thread.join()
+    def fire_if_due(self) -> None:
+        """Fire the schedules, unless that was done in this minute."""
+        if (began := self._now()) < self._fire_at:
+            return
+        try:
+            wait_seconds = self._queue._fire().next_seconds
+        except NO_ANSWER:  # The worker or the service reports the outage.
+            wait_seconds = RETRY_SECONDS
+        except RecoveryError as error:
+            logger.warning("The schedules cannot be read, and are tried again in a minute: %s", error)
+            wait_seconds = SWEEP_SECONDS
+        self._fire_at = (self._now() if self._clock is None else began) + wait_seconds
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Fire what is due, then go on while the block runs. With a `ManualClock`, there is no thread."""
+        self.fire_if_due()
+        if self._clock is not None:
+            yield
+            return
+        has_ended = threading.Event()
+        thread = threading.Thread(target=self._repeat, args=[has_ended], name="recovery-chores", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            has_ended.set()
+            thread.join()
+
+    def _repeat(self, has_ended: threading.Event) -> None:
+        sweep_at = self._now() + SWEEP_SECONDS
+        while not has_ended.wait(min(self._fire_at, sweep_at) - self._now() + MARGIN_SECONDS):
+            self.fire_if_due()
+            if self._now() >= sweep_at:
+                self._sweep()
+                sweep_at = self._now() + SWEEP_SECONDS
+
+    def _sweep(self) -> None:
+        try:
+            self._queue._sweep()
+        except NO_ANSWER:
+            pass
+        except RecoveryError as error:
+            logger.warning("The sweep has failed, and is tried again in a minute: %s", error)
+
+    def _now(self) -> float:
+        return time.monotonic() if self._clock is None else self._clock.now

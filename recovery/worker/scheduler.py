@@ -20,7 +20,6 @@ from recovery.model.messages import Claim
 from recovery.model.steps import CALL_PREFIX
 from recovery.worker import endings
 from recovery.worker.attempt import LOOK_SECONDS, Attempt, Ending, Kind
-from recovery.worker.chores import chores
 from recovery.worker.endings import outcome_of
 from recovery.worker.keeper import Keeper
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
@@ -103,7 +102,7 @@ class Scheduler:
         watch = nullcontext() if self._never_waits else self._queue._watch_tasks(worker.queues, self.announce_work)
         others = [threading.Thread(target=self._loop, name="recovery-scheduler") for _ in range(1, self._thread_count)]
         try:
-            with self._keeper.running(), watch, nullcontext() if self._never_waits else chores(self._queue):
+            with self._keeper.running(), watch, worker.chores.running():
                 for thread in others:
                     thread.start()
                 self._loop()

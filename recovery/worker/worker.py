@@ -26,6 +26,7 @@ from recovery.queue.async_queue import AsyncQueue
 from recovery.repositories.workers import HEARTBEAT_SECONDS
 from recovery.worker import endings
 from recovery.worker.attempt import INTERRUPT, Ending, Interruption, Outcome, Stuck
+from recovery.worker.chores import Chores
 from recovery.worker.ledger import Ledger
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, logger
 from recovery.worker.runner import call_hooks, on_interrupt, run_to_end
@@ -75,6 +76,7 @@ class Worker(Loop):
             queue._open()  # One that was made at module level connects only at its first call.
             queue = queue._sync
         self.queue = queue
+        self.chores = Chores(queue)
         if any(group.takes_steps for group in self.slots) and queue.settings.principal is None:
             raise Misconfigured(
                 "A handler takes `task`, but nobody is named as the sender of its calls. Start the worker with "
@@ -223,6 +225,8 @@ class Worker(Loop):
             self._rest_until = max(self._rest_until, self.now() + lease_seconds / 2)
 
     def note(self) -> None:
+        if self._clock is not None:  # No thread can wait for a manual clock.
+            self.chores.fire_if_due()
         now = self.now()
         if self._silent_since is None and now < self._noted_at + HEARTBEAT_SECONDS:
             return
