@@ -15,6 +15,7 @@ from recovery import Queue, QueueStatus, WorkerStatus
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
 from recovery.cli.terminal import cut, one_line, table, wrapped
 from recovery.model.labels import label
+from recovery.model.states import TASK_PARKED
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import LARGE_TASKS, pause_text
 from recovery.operations.explain import ago, printable
@@ -96,7 +97,8 @@ def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> l
     """Return the table of the queues."""
     if not queues:
         return ["There are no tasks." if totals else "There are no open tasks."]
-    counts = ["waiting", "later", "running", *(["ended"] if totals else [])]
+    parked = [state for state in TASK_PARKED if any(getattr(one, state) for one in queues)]
+    counts = ["waiting", "later", "running", *parked, *(["ended"] if totals else [])]
     rows = [("QUEUE", *map(str.upper, counts), "OLDEST", "")]
     for one in queues:
         oldest = "" if one.oldest_at is None else ago(now - one.oldest_at)

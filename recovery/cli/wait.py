@@ -18,8 +18,8 @@ from recovery import (
 from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, explained, opened, when_there
 from recovery.cli.terminal import harmless, one_line
 from recovery.model.conversion import result_as_text
-from recovery.model.states import DONE, PENDING
-from recovery.model.suggestions import suggested
+from recovery.model.states import DONE, PENDING, TASK_PARKED
+from recovery.model.suggestions import for_this_database, suggested
 from recovery.queue import pauses
 from recovery.queue.waking import Alarm
 from recovery.storage.settings import WEEK_SECONDS
@@ -40,8 +40,8 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
         task = end_within(NOTICE_SECONDS)
     except TimeoutError:
         explanation = when_there(lambda: queue.explain(task_id), until)
-        if explanation.task.state == PENDING:
-            print(f"Waiting: {harmless(explanation.next)}", file=sys.stderr, flush=True)
+        if explanation.task.state in (PENDING, *TASK_PARKED):
+            print(f"Waiting: {harmless(for_this_database(explanation.next))}", file=sys.stderr, flush=True)
         try:
             task = end_within(timeout)
         except TimeoutError:

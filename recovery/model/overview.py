@@ -8,6 +8,7 @@ from typing import Final
 from recovery.model import states
 from recovery.model.messages import QueueStatus, WorkerStatus
 
+QUESTIONS: Final = "questions"
 QUEUE_PAUSED: Final = "queue_paused"
 WORKERS_PAUSED: Final = "workers_paused"
 NO_WORKER: Final = "no_worker"
@@ -17,7 +18,7 @@ REPLIES_STALLED: Final = "replies_stalled"
 SCHEDULES_BROKEN: Final = "schedules_broken"
 SCHEDULES_LATE: Final = "schedules_late"
 KINDS: Final = (
-    QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER,
+    QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER,
     *states.TASK_BAD_ENDS, states.RETRYING,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
     SCHEDULES_BROKEN, SCHEDULES_LATE,

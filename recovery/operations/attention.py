@@ -25,7 +25,7 @@ from recovery.repositories.base import Repository
 from recovery.repositories.journal import RETRY
 from recovery.repositories.schedules import ScheduleRepository
 from recovery.storage.clock import NOW
-from recovery.storage.schema import in_state, is_running
+from recovery.storage.schema import in_state, is_parked, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
 
 BAD_END_HOURS: Final = 24
@@ -59,7 +59,13 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     queues = list_queues(connection, settings, with_ended=False)
     workers = [worker for worker in WorkerRepository(connection, settings).seen() if worker.is_alive]
     to_deliver, of_replies = survey.replies()
-    concerns = (*_blocked(queues, workers), *survey.failures(None), *of_replies, *survey.schedules())
+    concerns = (
+        *survey.questions(queues),
+        *_blocked(queues, workers),
+        *survey.failures(None),
+        *of_replies,
+        *survey.schedules(),
+    )
     return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
 
 
@@ -126,6 +132,17 @@ class _Survey(Repository):
         super().__init__(connection, settings)
         self.now = float(self.execute(sa.select(NOW)).scalar_one())
 
+    def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
+        """Yield the open questions of each person."""
+        if not any(status.asked for status in queues):
+            return
+        tasks = self.tables.tasks
+        is_open = is_parked(tasks, states.ASKED) & (tasks.c.deadline > self.now)
+        counts = sa.select(tasks.c.queue, sa.func.count()).where(is_open).group_by(tasks.c.queue)
+        for person, count in sorted(self.fetch(counts)):
+            sentence = f"{'1 question waits' if count == 1 else f'{count} questions wait'} for {person!r}"
+            yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
+
     def failures(self, sender: str | None) -> Iterator[Concern]:
         """Yield the tasks that ended badly and were not retried, and those that wait for another attempt."""
         tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
@@ -134,6 +151,7 @@ class _Survey(Repository):
         was_retried = sa.exists().where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
         is_indexed = in_state(tasks, *states.TASK_BAD_ENDS)  # SQLite needs the whole condition of the index.
         is_news = is_indexed & is_wanted & (tasks.c.ended_at >= self.now - 3_600 * BAD_END_HOURS) & ~was_retried
+        is_news &= tasks.c.caller.is_(None)  # A caller either handles the failure, or fails and is counted itself.
         for state, verb in BAD_ENDS.items():
             if rows := self._rows(tasks, has_state(tasks, state) & is_news, tasks.c.ended_at.desc()):
                 command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")

@@ -14,6 +14,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
+from recovery.repositories.callers import CallerRepository
 from recovery.repositories.task_rows import UNREADABLE, decoded
 from recovery.storage.backends import sqlite_mounts
 from recovery.storage.clock import NOW
@@ -45,6 +46,7 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     yield from _schema(connection, settings)
     yield from (_sqlite if connection.dialect.name == "sqlite" else _postgresql)(connection, settings)
     yield from _data(connection, settings)
+    yield from _unswept(connection, settings)
     for concern in overview(connection, settings).attention:
         yield Finding("warning", concern.sentence, concern.command)
 
@@ -107,6 +109,15 @@ def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Findi
     )
     for name in connection.execute(invalid, {"names": names}).scalars():
         yield Finding("error", f"The index {name} is not valid, and is not used.", f"REINDEX INDEX {name};")
+
+
+def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    callers = CallerRepository(connection, settings)
+    remedy = "Let a worker or the service of this release run for a minute, and restart any of an earlier release."
+    if count := len(callers.suspended_without_calls()):
+        yield Finding("warning", f"Suspended tasks whose calls have all ended: {count}.", remedy)
+    if count := len(callers.ended_with_open_calls()):
+        yield Finding("warning", f"Ended tasks that still have open calls: {count}.", remedy)
 
 
 def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:

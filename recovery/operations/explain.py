@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -12,11 +13,14 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.canonical import retried_task_id
+from recovery.model.labels import shortened
 from recovery.model.messages import Reply, Task, Transition
 from recovery.model.options import describe_options
 from recovery.operations.attention import obstacle_in
 from recovery.operations.key_stories import place_in_line, with_blocking
 from recovery.operations.listing import find_task
+from recovery.operations.step_status import TEXT_CHARACTERS, StepStatus, as_status, step_lines, step_rows, waiting_for
 from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK, Kind, kind_of
@@ -52,7 +56,7 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The story of one task at the time `as_of`: four facts, what happens next, and all state changes."""
+    """The story of one task at the time `as_of`: four facts, what happens next, all state changes, and its steps."""
 
     task_id: str
     as_of: float
@@ -64,6 +68,7 @@ class Explanation:
     task: Task
     reply: Reply | None
     timeline: tuple[Transition, ...]
+    steps: tuple[StepStatus, ...] = ()
 
     def __post_init__(self) -> None:
         numbered = (replace(change, seq=seq, task_id=self.task_id) for seq, change in enumerate(self.timeline, 1))
@@ -77,8 +82,10 @@ class Explanation:
             "delivery": self.delivery,
             "next": self.next,
         }
-        lines = [f"task {self.task_id[:12]}", *(f"  {name:<9} {text}" for name, text in facts.items()), "  timeline"]
-        lines += [f"    {_line(change)}" for change in self.timeline]
+        lines = [f"task {self.task_id[:12]}", *(f"  {name:<9} {text}" for name, text in facts.items())]
+        if self.steps:
+            lines += ["  steps", *(f"    {line}" for line in step_lines(self.steps))]
+        lines += ["  timeline", *(f"    {_line(change)}" for change in self.timeline)]
         return "\n".join(map(printable, lines))
 
 
@@ -131,6 +138,9 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
     reply_row = outbox.stored(row.number)
     reply = None if reply_row is None or reply_row.state == states.KEPT else outbox.as_reply(reply_row)
     attempts = JournalRepository(connection, settings).of_message(row.number)
+    stored_steps = step_rows(repository, row.number)
+    steps = tuple(map(as_status, stored_steps))
+    calls = [step for step in stored_steps if step.caller == row.number]
     return Explanation(
         task_id=task_id,
         as_of=row.now,
@@ -140,17 +150,23 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
         delivery=_delivery(task, reply, row.now),
         next=_latest_retry(repository, task)
         or place_in_line(repository, row)
+        or _next_of_parked(task, steps, row.now)
+        or _next_of_failed_call(task)
         or _waits_for(connection, settings, task, row.now)
         or _next(task, reply, row.now, settings),
         task=task,
         reply=reply,
-        timeline=tuple(sorted(_timeline(row, reply_row, task, attempts), key=lambda change: change.at)),
+        timeline=tuple(sorted(_timeline(row, reply_row, task, attempts, calls), key=lambda change: change.at)),
+        steps=steps,
     )
 
 
-def _timeline(row: Any, reply_row: Any, task: Task, attempts: Sequence[Any]) -> Iterator[Transition]:
+def _timeline(
+    row: Any, reply_row: Any, task: Task, attempts: Sequence[Any], calls: Sequence[Any]
+) -> Iterator[Transition]:
     """All state changes. The row has its last claim, the journal those before."""
-    yield from with_blocking(row, _changes(TASK, row, row.received_at, attempts, task.reason))
+    of_task = _changes(TASK, row, row.received_at, attempts, task.reason, _first_state(task, calls))
+    yield from _with_wakes(list(with_blocking(row, of_task)), row, calls)
     for action in attempts:
         if action.subject == RETRY:
             changes = (task.state, RETRIED, action.owner or None, row.fence, row.attempts, action.reason or None)
@@ -159,15 +175,38 @@ def _timeline(row: Any, reply_row: Any, task: Task, attempts: Sequence[Any]) -> 
         yield from _changes(REPLY, reply_row, reply_row.created_at, attempts, reply_row.last_error)
 
 
+def _first_state(task: Task, calls: Sequence[Any]) -> str:
+    if task.is_question:
+        return states.ASKED
+    if any(retried_task_id(call.message_id) for call in calls):
+        return states.SUSPENDED
+    return states.PENDING
+
+
+def _with_wakes(changes: Sequence[Transition], row: Any, calls: Sequence[Any]) -> Iterator[Transition]:
+    """Add when a suspended task became pending. The journal does not have that: it is when its last call ended."""
+    ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
+    was_woken = False
+    for change, following in zip(changes, [*changes[1:], None], strict=True):
+        yield replace(change, from_state=states.PENDING) if was_woken else change
+        was_claimed = following is not None and following.to_state == states.RUNNING
+        was_woken = change.to_state == states.SUSPENDED and (
+            was_claimed or row.state == states.PENDING or row.available_at > change.at
+        )
+        if was_woken:
+            at = min(row.available_at, math.inf if following is None else following.at)
+            at = max([change.at, *ends[: bisect_right(ends, at)][-1:]])
+            yield Transition(at, TASK, states.SUSPENDED, states.PENDING, None, change.fence, 0, None)
+
+
 def _changes(
-    subject: str, row: Any, created_at: float, entries: Sequence[Any], reason: str | None
+    subject: str, row: Any, created_at: float, entries: Sequence[Any], reason: str | None, state: str = states.PENDING
 ) -> Iterator[Transition]:
     claimed = states.RUNNING if subject == TASK else states.SENDING
     if row.ended_at == created_at and row.state in (states.EXPIRED, states.HOP_LIMIT):
         yield Transition(created_at, subject, NEW, row.state, None, 0, 0, reason)
         return
-    yield Transition(created_at, subject, NEW, states.PENDING, None, 0, 0, None)
-    state = states.PENDING
+    yield Transition(created_at, subject, NEW, state, None, 0, 0, None)
     attempts = [entry for entry in entries if entry.subject == subject or (entry.subject, subject) == (REPLAY, REPLY)]
     for number, attempt in enumerate(attempts, 1):
         by = (attempt.owner or None, attempt.fence, attempt.attempt)
@@ -177,7 +216,7 @@ def _changes(
         yield Transition(attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt, attempts))
         state = claimed
         if kind_of(attempt) != Kind.RESUMED:  # Otherwise the same worker goes on.
-            state = states.PENDING
+            state = states.SUSPENDED if kind_of(attempt) == Kind.SUSPENDED else states.PENDING
             has_expired = kind_of(attempt) == Kind.LEASE_EXPIRED
             end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
             is_dead = any(after.subject == REPLAY for after in attempts[number : number + 1])
@@ -188,7 +227,7 @@ def _changes(
         yield Transition(row.claimed_at, subject, state, claimed, *by, _resumed(row, attempts))
         state = claimed
     if row.ended_at is not None:
-        by_owner = state == claimed and row.state not in (states.CANCELLED, states.EXPIRED)
+        by_owner = state in (claimed, states.ASKED) and row.state not in (states.CANCELLED, states.EXPIRED)
         owner = row.owner if by_owner else next((one.owner or None for one in entries if one.subject == CANCEL), None)
         yield Transition(row.ended_at, subject, state, row.state, owner, row.fence, row.attempts, reason)
 
@@ -203,10 +242,17 @@ def _resumed(claim: Any, attempts: Sequence[Any]) -> str | None:
 
 def _received(task: Task) -> str:
     retry = "" if task.retry_of is None else f", as a retry of task {task.retry_of[:12]}"
-    return ", ".join([f"message {task.message_id!r} from {task.sender!r}{retry}", *describe_options(task)])
+    if task.is_question:
+        return f"a question from {task.sender!r} to {task.queue!r}, for task {str(task.caller)[:12]}{retry}"
+    what = f"message {task.message_id!r}" if task.caller is None else f"a call of task {task.caller[:12]}"
+    return ", ".join([f"{what} from {task.sender!r}{retry}", *describe_options(task)])
 
 
 def _work(task: Task, now: float) -> str:
+    if task.is_question:
+        if task.state != states.DONE:
+            return "not answered"
+        return f"{task.owner!r} answered {shortened(task.result, TEXT_CHARACTERS)!r}"
     if task.owner is None:
         return "not claimed yet" if task.state in states.TASK_OPEN else "never claimed"
     attempts = f"attempt {task.attempts} of {task.max_attempts}" if task.attempts else "no attempt counted"
@@ -228,6 +274,8 @@ def _ending(task: Task) -> str:
 
 
 def _delivery(task: Task, reply: Reply | None, now: float) -> str:
+    if task.caller is not None:
+        return "no reply: its caller gets the outcome"
     if reply is None:
         return "no reply yet" if task.state in states.TASK_OPEN else "no reply wanted"
     attempts = f"{reply.attempts} attempts" if reply.attempts != 1 else "1 attempt"
@@ -248,6 +296,21 @@ def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: f
     if why is None:
         return None
     return f"{_next_of_task(task, now)}; it waits in {task.queue!r}, but {why.reason}"
+
+
+def _next_of_parked(task: Task, steps: Sequence[StepStatus], now: float) -> str | None:
+    """Say what a suspended task or a question waits for."""
+    if task.state not in (states.SUSPENDED, states.ASKED) or task.deadline <= now:
+        return None
+    if task.state == states.ASKED:
+        return f"{task.queue!r} answers the question, or it expires in {ago(task.deadline - now)}"
+    return waiting_for(steps)
+
+
+def _next_of_failed_call(task: Task) -> str | None:
+    if task.caller is None or task.state not in states.TASK_BAD_ENDS:
+        return None
+    return f"its caller handles this, or fails too; see: recovery show {task.caller[:12]}"
 
 
 def _latest_retry(repository: TaskRepository, task: Task) -> str | None:
@@ -294,7 +357,7 @@ def _when(what: str, wait_seconds: float) -> str:
 
 
 def _line(change: Transition) -> str:
-    is_claim = change.to_state not in (states.CANCELLED, RETRIED)
+    is_claim = change.to_state not in (states.CANCELLED, RETRIED) and change.from_state != states.ASKED
     who = f" by {change.owner!r}{f', fence {change.fence}' if is_claim else ''}" if change.owner else ""
     why = f": {change.reason}" if change.reason else ""
     at = datetime.fromtimestamp(change.at).isoformat(" ", "milliseconds")

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from recovery.errors import Misconfigured
 from recovery.model.overview import KINDS
+from recovery.model.states import TASK_PARKED
 from recovery.queue import Queue
 from recovery.remote import RemoteQueue
 from recovery.worker.attempt import Kind, Outcome
@@ -111,7 +112,7 @@ class _Collector:
             "recovery_oldest_waiting_seconds", "How long the oldest waiting task has been claimable.", labels=["queue"]
         )
         for status in queues:
-            for state in ("waiting", "later", "running", "ended"):
+            for state in ("waiting", "later", "running", *TASK_PARKED, "ended"):
                 tasks.add_metric([status.queue, state], getattr(status, state))
             ages.add_metric([status.queue], 0 if status.oldest_at is None else max(0.0, now - status.oldest_at))
         replies = GaugeMetricFamily("recovery_replies", "Replies by state.", labels=["state"])
