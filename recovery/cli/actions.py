@@ -28,14 +28,16 @@ from recovery.cli.options import (
 from recovery.cli.progress import ProgressBar
 from recovery.model.canonical import reply_id
 from recovery.model.filters import TaskFilter
-from recovery.model.states import DEAD
+from recovery.model.states import CANCELLED, DEAD
 from recovery.model.suggestions import suggested
-from recovery.queue.selection import RETRY_BATCH, found, to_cancel
+from recovery.queue.selection import RETRY_BATCH, found, to_cancel, to_retry
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print how many there are.")]
+FromStart = Annotated[bool, typer.Option("--from-start", help="Take all steps again, and drop the checkpoint.")]
+Chain = Annotated[bool, typer.Option("--chain", help="Also cancel all open tasks below, even if it has ended itself.")]
 Lines = Iterator[str | RecoveryError]
 
 
@@ -44,6 +46,7 @@ def retry(
     *,
     task_id: OneTask = None,
     wanted: TaskFilter,
+    from_start: FromStart = False,
     by: By = None,
     why: Why = None,
     yes: Yes = False,
@@ -65,11 +68,11 @@ def retry(
         else:
             if not (dry_run or is_service(url)):
                 queue.reconcile()  # Without a worker, nobody has ended the tasks that are overdue.
-            names = message_ids(found(queue, wanted))
+            names = retryable(queue, wanted)
             confirm(f"{counted(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
         def run_again(batch: Sequence[str]) -> Lines:
-            for old_id, ack in zip(batch, queue.retry_batch(batch, by, why), strict=True):
+            for old_id, ack in zip(batch, queue.retry_batch(batch, by, why, from_start=from_start), strict=True):
                 if isinstance(ack, RecoveryError):
                     yield ack
                     continue
@@ -85,6 +88,7 @@ def cancel(
     *,
     task_id: OneTask = None,
     wanted: TaskFilter,
+    chain: Chain = False,
     by: By = None,
     why: Why = None,
     yes: Yes = False,
@@ -93,7 +97,7 @@ def cancel(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Cancel open tasks.
+    """Cancel open tasks, with their open calls and questions.
 
     TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --queue and the other filters
     choose all open tasks that fit: recovery cancel --queue code
@@ -109,7 +113,7 @@ def cancel(
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
-            if not queue.cancel(open_id, by, why):
+            if not queue.cancel(open_id, by, why, chain=chain) and (task_id or not is_cancelled(queue, open_id)):
                 command = suggested("show", open_id[:ID_CHARACTERS])
                 raise WrongState(f"The task of message {names[open_id]!r} has already ended. See: {command}")
             yield (
@@ -153,6 +157,21 @@ def replay(
             yield json.dumps({"reply_id": reply_id(ended_id), "state": "pending"}) if as_json else f"replayed  {name}"
 
         act(task_ids, deliver_again)
+
+
+def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
+    """Return the message ids of the tasks to retry. If only calls fit the filter, say what to do instead."""
+    names = message_ids(to_retry(queue, wanted))
+    if not names and (call := next(found(queue, wanted), None)):
+        command = suggested("show", str(call.caller)[:ID_CHARACTERS])
+        print(f"Only calls and questions fit. Retry their callers instead. See one: {command}", file=sys.stderr)
+    return names
+
+
+def is_cancelled(queue: Queue, task_id: str) -> bool:
+    """Whether a task was cancelled meanwhile, as happens below another one that fits the same filter."""
+    task = queue.task(task_id)
+    return task is not None and task.state == CANCELLED
 
 
 def named(queue: Queue, text: str, *, dry_run: bool) -> dict[str, str]:

@@ -42,6 +42,8 @@ GROUPS: Final = {
         "explain": ("explain:explain", ""),
     },
     "Intervene": {
+        "questions": ("questions:questions", "List the questions that wait for a person."),
+        "answer": ("questions:answer", "Answer a question."),
         "retry": ("actions:retry", "Run tasks again that did not succeed."),
         "cancel": ("actions:cancel", "Cancel open tasks."),
         "replay": ("actions:replay", "Deliver dead replies again."),

@@ -22,6 +22,7 @@ from recovery.cli.options import (
     explained,
     opened,
 )
+from recovery.cli.questions import described
 from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
 from recovery.cli.wait import agent_remarks
 from recovery.model.filters import TaskFilter
@@ -112,12 +113,16 @@ def show(
             print("\n".join([json.dumps(asdict(task)) for task in tasks] if as_json else tree(tasks)))
             return
         retry = latest_retry(queue, explanation.task)
+        latest = (retry or explanation).task
+        question = described(queue, [latest], url) if latest.is_question and latest.payload else ""
     # A service does not know by which URL it is called.
     stories = [replace(story, next=for_this_database(story.next)) for story in (explanation, retry) if story]
     if as_json:
         print(json.dumps(asdict(stories[0]) | ({"latest_retry": asdict(stories[1])} if retry else {})))
         return
     print("\n\n".join(wrapped(str(story)) for story in stories))
+    if question:
+        print(f"\n{question}")
     for remark in agent_remarks(stories[-1].task):
         print(remark)
     if retry:

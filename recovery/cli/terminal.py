@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Final, TextIO
 
-from rich.cells import cell_len, set_cell_size
+from rich.cells import cell_len, chop_cells, set_cell_size
 
 from recovery.operations.explain import printable
 
@@ -67,12 +67,20 @@ def wrapped(text: str) -> str:
     return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width()))
 
 
-def _parts(line: str, cells_max: int) -> Iterator[str]:
+def quotation(text: str) -> Iterator[str]:
+    """Yield somebody's text with a bar before each line, so that none of it can pass for a line of ours."""
+    cells_max = max(COLUMN_CELLS_MIN, width() - 4)
+    for line in harmless(text).expandtabs().rstrip("\n").split("\n"):
+        for part in _parts(line, cells_max, ""):
+            yield from (f"  | {piece}".rstrip() for piece in chop_cells(part, cells_max) or [""])
+
+
+def _parts(line: str, cells_max: int, continuation: str = CONTINUATION) -> Iterator[str]:
     part = ""
     for word in UNBROKEN.findall(line):
         if part and cell_len(part + word) > cells_max:
             yield part
-            part = CONTINUATION + word.lstrip(" ")
+            part = continuation + word.lstrip(" ")
         else:
             part += word
     yield part

@@ -15,7 +15,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from recovery.compat.fields import current_dict, current_fields
+from recovery.compat.fields import current_dict
 from recovery.errors import RecoveryError
 from recovery.http.exchange import pauses_of, run_exchange
 from recovery.http.openapi import ENDPOINTS, document
@@ -38,11 +38,11 @@ from recovery.http.service import (
     check_may_work,
     checked_visible,
     remember,
+    shown,
     visible_part,
 )
 from recovery.model.filters import TaskFilter
-from recovery.model.messages import Access, AuthContext, Claim, Task
-from recovery.model.states import TASK_ENDED
+from recovery.model.messages import Access, AuthContext, Claim
 from recovery.model.validation import BATCH_MAX, checked_int, checked_names, checked_text
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
@@ -58,7 +58,6 @@ READ_MAX: Final = 25
 """How many tasks are read at once: each can have megabytes."""
 PAGE_BYTES_MAX: Final = 8 * 1024 * 1024
 """When a page has so many bytes, it ends."""
-TASK_FIELDS: Final = tuple(name for name in current_fields(Task) if name != "task_id")
 
 
 class Api:
@@ -213,8 +212,8 @@ class Api:
     async def explain(self, request: Request, access: Access) -> Response:
         """Tell what has happened to a task, and what happens next."""
         task = await self._service.find_visible(request.path_params["task"], access)
-        explanation = await self._call(self._service.queue.explain, task.task_id)
-        return Answer(current_dict(explanation) | {"task": shown(task)})
+        explanation = await self._service.explain(task, access)
+        return Answer(current_dict(explanation) | {"task": shown(explanation.task)})
 
     async def list_queues(self, request: Request, access: Access) -> Response:
         """Count the tasks of the queues on which the principal works, or of all for an operator."""
@@ -306,14 +305,6 @@ def in_shape(response: Response, shape: Shape) -> Response:
     if not response.body:
         return response
     return Answer(trim_to_shape(json.loads(bytes(response.body)), shape), response.status_code)
-
-
-def shown(task: Task) -> dict[str, Any]:
-    """Return a task as JSON, what matters most first."""
-    first = {"task": task.task_id, "state": task.state}
-    if task.state in TASK_ENDED:
-        first |= {"result": task.result} if task.reason is None else {"reason": task.reason}
-    return first | {name: getattr(task, name) for name in TASK_FIELDS}
 
 
 def finish(queue: Queue, claim: Claim, body: dict[str, Any], access: Access) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from recovery.http.problems import Problem
 from recovery.http.requests import check_names, claim_of, member, message_of, owner_prefix
 from recovery.http.service import check_may_work
+from recovery.http.steps import step_number, waiting_step_of
 from recovery.model.exchange import LOST, Action, Demand, Exchange, Update
 from recovery.model.messages import Access, WorkerPause
 from recovery.model.validation import BATCH_MAX, NAMES_MAX, checked_int, checked_names, checked_text, safe_text
@@ -81,4 +82,6 @@ def _update_of(item: dict[str, Any], access: Access, settings: Settings) -> Upda
         began=member(item, "began", bool, default=True),
         delay=item.get("delay"),
         isolate=member(item, "isolate", bool, default=False),
+        step=waiting_step_of(item.get("step"), claim, access, settings) if item["action"] == Action.SUSPEND else None,
+        failed_step=step_number(item, "failed_step") if "failed_step" in item else None,
     )

@@ -15,16 +15,17 @@ from recovery.model.messages import Access
 from recovery.repositories.inbox import EXPIRES_IN
 
 WHY: Final = {"why": TEXT | {"description": "It is recorded."}}
+FROM_START: Final = BOOLEAN | {"description": "true: do not keep its steps and its checkpoint."}
 CANCEL: Final = operation(
     "Cancel a task.",
     {"200": ("Whether it was open.", fields({"task": TEXT, "cancelled": BOOLEAN}))},
-    fields({}, WHY),
+    fields({}, WHY | {"chain": BOOLEAN | {"description": "true: also cancel every open task below it."}}),
     (TASK,),
 )
 RETRY: Final = operation(
     "Run a task again that has failed, was cancelled or has expired.",
     {"202": ("A new task.", ref("Stored")), "200": ("It is open already.", ref("Stored"))},
-    fields({}, WHY | {"expires_in": OPTIONS["expires_in"]}),
+    fields({}, WHY | {"expires_in": OPTIONS["expires_in"], "from_start": FROM_START}),
     (TASK,),
 )
 
@@ -32,8 +33,9 @@ RETRY: Final = operation(
 async def cancel(service: Service, request: Request, access: Access) -> Response:
     """Cancel an open task."""
     task = await service.find_visible(request.path_params["task"], access)
-    why = member(await read_json(request, {}), "why", str, None)
-    done = await service.call(service.queue.cancel, task.task_id, by=actor(access), why=why)
+    body = await read_json(request, {})
+    why, chain = member(body, "why", str, None), member(body, "chain", bool, default=False)
+    done = await service.call(service.queue.cancel, task.task_id, by=actor(access), why=why, chain=chain)
     return Answer({"task": task.task_id, "cancelled": done})
 
 
@@ -43,6 +45,7 @@ async def retry(service: Service, request: Request, access: Access) -> Response:
     check_may_send(task, access)
     body = await read_json(request, {})
     options = {"why": member(body, "why", str, None), "expires_in": body.get("expires_in", EXPIRES_IN)}
+    options["from_start"] = member(body, "from_start", bool, default=False)
     ack = await service.call(service.queue.retry, task.task_id, by=actor(access), **options)
     return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from recovery.http import continuations, interventions
+from recovery.http import continuations, interventions, questions, steps
 from recovery.http.describing import (
     BOOLEAN,
     INTEGER,
@@ -29,12 +29,15 @@ from recovery.model.exchange import Action, Exchanged
 from recovery.model.filters import CRITERIA
 from recovery.model.messages import Access, Claim, QueueStatus, Task
 from recovery.model.states import TASK_STATES
+from recovery.model.steps import StepItem
 from recovery.model.validation import BATCH_MAX
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 
 ENDPOINTS: Final = (
     *interventions.ENDPOINTS,
+    *questions.ENDPOINTS,
+    *steps.ENDPOINTS,
     *continuations.ENDPOINTS,
 )
 """The routes that are declared in modules of their own."""
@@ -125,7 +128,9 @@ def schemas() -> dict[str, Any]:
 def exchange_schemas() -> dict[str, Any]:
     """Describe what a worker with many slots sends and gets."""
     names = {"type": "array", "items": KEY}
-    options = {name: schema for action in Action for name, schema in USES[action][1].items()}
+    options = {name: schema for action in Action if action in USES for name, schema in USES[action][1].items()}
+    options["step"] = ref("Step") | {"description": "With `suspend`: what the task waits for."}
+    options["failed_step"] = INTEGER | {"description": "With `fail`: the step whose failed call a retry repeats."}
     options["isolate"] = BOOLEAN | {"description": "true: its process has died, so it must run alone next time."}
     exchange = {
         "worker": KEY,
@@ -136,6 +141,8 @@ def exchange_schemas() -> dict[str, Any]:
     }
     return {
         "Update": fields({"claim": ref("UsedClaim"), "action": {"enum": list(map(str, Action))}}, options),
+        "Step": steps.WAITING_STEP,
+        "StepItem": schema_of(StepItem),
         "Demand": fields({"queues": names | {"minItems": 1}, "limit": INTEGER | {"minimum": 1, "maximum": BATCH_MAX}}),
         "Exchange": fields({}, exchange),
         "Exchanged": fields(schema_of(Exchanged)["properties"] | {"claims": list_of("Claim")}),

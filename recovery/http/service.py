@@ -23,6 +23,7 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from recovery.compat.fields import current_fields
 from recovery.errors import NotFound
 from recovery.http.health import HEALTH_PATH, Health
 from recovery.http.problems import NOT_FOUND, Problem
@@ -30,7 +31,9 @@ from recovery.http.requests import owner_prefix
 from recovery.model.canonical import task_id
 from recovery.model.labels import requests_of
 from recovery.model.messages import Access, AuthContext, Task
+from recovery.model.states import ASKED, TASK_ENDED
 from recovery.model.validation import is_text_key
+from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
 from recovery.queue.waking import AsyncAlarm
@@ -42,6 +45,7 @@ POOL_SIZE: Final = 10
 LOOK_SECONDS: Final = (0.3, 0.9)
 """How long to pause before looking again for a client that waits, unless it is woken."""
 REMEMBERED_MAX: Final = 1_000
+TASK_FIELDS: Final = tuple(name for name in current_fields(Task) if name != "task_id")
 FIRST_CHARACTERS: Final = re.compile("[0-9a-f]{8,63}")
 
 
@@ -145,6 +149,32 @@ class Service:
 
         return await self.call(requests_of, tasks, find)
 
+    async def explain(self, task: Task, access: Access) -> Explanation:
+        """Return the story of a task from `find_visible`, without what the principal may not see."""
+        story = await self.call(self.queue.explain, task.task_id)
+        if task.payload is None:
+            return replace(story, task=without_payload(story.task), steps=())
+        if access.operates or is_worker_of(task, access):
+            return story
+        steps = (
+            step if step.target == access.name else replace(step, question=None, answer=None) for step in story.steps
+        )
+        return replace(story, steps=tuple(steps))
+
+    async def questions(self, access: Access, to: str | None = None) -> list[Task]:
+        """Return the open questions to a principal or, for an operator, to anybody."""
+        if access.operates:
+            return await self.call(self.queue.questions, to)
+        return await self.call(self.queue.questions, access.name) if to in (None, access.name) else []
+
+    async def answer(self, question: Task, answer: str, access: Access) -> None:
+        """Answer a question. Raises Problem, or what `Queue.answer` raises."""
+        if not access.answers:
+            raise Problem(403, "This token may not answer questions. That needs one that was created with --answer.")
+        queue = self.queue_of(access)
+        queue.settings = replace(queue.settings, operators={access.name} if access.operates else set())
+        await self.call(queue.answer, question.task_id, answer, AuthContext(access.name))
+
 
 class KnownHosts:
     """Refuses requests under other names: a site in a user's browser could reach this port under its own."""
@@ -168,6 +198,17 @@ def is_worker_of(task: Task, access: Access) -> bool:
     return (task.owner or "").startswith(owner_prefix(access))
 
 
+def is_asked(task: Task, access: Access) -> bool:
+    """Whether a task is a question to this principal."""
+    return task.is_question and task.queue == access.name
+
+
+def may_answer(task: Task, access: Access) -> bool:
+    """Whether to offer a principal to answer a task. `Service.answer` decides."""
+    is_theirs = access.operates or is_asked(task, access)
+    return task.state == ASKED and access.answers and is_theirs and task.sender != access.name
+
+
 def without_payload(task: Task) -> Task:
     """Return a task for somebody who may see only its result. The fingerprint would give the payload away."""
     return replace(task, payload=None, fingerprint="")
@@ -175,7 +216,7 @@ def without_payload(task: Task) -> Task:
 
 def visible_part(task: Task, access: Access) -> Task | None:
     """Return a task without what a principal may not see, or None if that is everything."""
-    if access.operates or access.name == task.sender or is_worker_of(task, access):
+    if access.operates or access.name == task.sender or is_worker_of(task, access) or is_asked(task, access):
         return task
     return without_payload(task) if access.name == task.reply_to else None
 
@@ -210,3 +251,11 @@ def remember(memory: dict[str, R], name: str, value: R) -> None:
     if len(memory) > REMEMBERED_MAX:
         memory.clear()
     memory[name] = value
+
+
+def shown(task: Task) -> dict[str, Any]:
+    """Return a task as JSON, what matters most first."""
+    first = {"task": task.task_id, "state": task.state}
+    if task.state in TASK_ENDED:
+        first |= {"result": task.result} if task.reason is None else {"reason": task.reason}
+    return first | {name: getattr(task, name) for name in TASK_FIELDS}

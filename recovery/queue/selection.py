@@ -8,11 +8,13 @@ from typing import Final
 
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Task
-from recovery.model.states import TASK_OPEN
+from recovery.model.states import ASKED, BLOCKED, PENDING, RUNNING, SUSPENDED
 from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
 """A retry copies its payload, which can have a mebibyte."""
+CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED)
+"""Those that wait come first: the end of a call, or of a key's holder, would let them run."""
 
 
 def found(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
@@ -22,7 +24,17 @@ def found(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest
         after = page[-1]
 
 
+def to_retry(queue: Queue, wanted: TaskFilter, *, newest: bool = True) -> Iterator[Task]:
+    """Yield the tasks that fit, except for calls and questions: those are retried with their callers."""
+    return (task for task in found(queue, wanted, newest=newest) if task.caller is None)
+
+
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
-    """Yield the tasks that fit. A filter without a state means all open ones."""
-    for state in [wanted.state] if wanted.state else TASK_OPEN:
-        yield from found(queue, replace(wanted, state=state))
+    """Yield the tasks that fit, except for their own calls. A filter without a state means all open ones."""
+    callers = set()
+    for state in [wanted.state] if wanted.state else CANCEL_ORDER:
+        for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):
+            if task.state == SUSPENDED:
+                callers.add(task.task_id)
+            if task.caller not in callers:
+                yield task

@@ -24,7 +24,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
-from recovery.model.exchange import Exchange, Exchanged, Update
+from recovery.model.exchange import Exchange, Exchanged
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import (
     DEFAULT_QUEUES,
@@ -38,8 +38,8 @@ from recovery.model.messages import (
     WorkerPause,
 )
 from recovery.model.states import TASK_ENDED
+from recovery.model.steps import NewStep, StepItem
 from recovery.model.validation import (
-    checked_delay,
     checked_names,
     checked_seconds,
     checked_text,
@@ -50,10 +50,11 @@ from recovery.operations.explain import Explanation
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.methods.base import limited
 from recovery.queue.waking import Wake, Watches, Watching
+from recovery.remote.bodies import claim_body, delay_body, following_body, message_body, update_body
 from recovery.remote.protocol import from_json, in_path, missing_in_first_service, without_traces
 from recovery.remote.waking import long_polling
 from recovery.repositories.inbox import EXPIRES_IN, EXPIRES_IN_MAX, STORED, NewMessage, following_messages
-from recovery.repositories.tasks import checked_checkpoint, checked_claim, checked_finish
+from recovery.repositories.tasks import checked_checkpoint, checked_finish
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions
 
@@ -134,14 +135,14 @@ class RemoteQueue(Queue):
             raise InvalidEnvelope(f"The service is too old for {missing}. Upgrade the service.", field=missing)
 
     def _receive_below(self, message: NewMessage, parent: Claim | None) -> Ack:
-        body = _message_body(message)
+        body = message_body(message)
         if parent is not None:
-            body["parent"] = _claim_body(parent)
+            body["parent"] = claim_body(parent)
         answer = self._call("POST", "/tasks", body, claim=parent, repeatable=True)
         return Ack(STORED, answer["task"], answer["duplicate"])
 
     def _receive(self, messages: Sequence[NewMessage], row_lock_seconds: float | None = None) -> list[Ack]:
-        answers = self._call("POST", "/tasks", list(map(_message_body, messages)), repeatable=True) if messages else []
+        answers = self._call("POST", "/tasks", list(map(message_body, messages)), repeatable=True) if messages else []
         return [Ack(STORED, answer["task"], answer["duplicate"]) for answer in answers]
 
     def _continue(self, task_id: str, message: NewMessage) -> Ack:
@@ -173,32 +174,48 @@ class RemoteQueue(Queue):
 
     def finish(self, claim: Claim, result: Any, then: Sequence[Message] = ()) -> None:
         result = json.loads(checked_finish(claim, result, self.settings.result_bytes_max)[1])
-        messages = [_following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
+        messages = [following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
         self._use("finish", claim, repeatable=True, result=result, then=messages)
 
     def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
         return str(
-            self._use("fail", claim, reason=safe_text(reason), retryable=retryable, **_delay_body(delay))["state"]
+            self._use("fail", claim, reason=safe_text(reason), retryable=retryable, **delay_body(delay))["state"]
         )
 
     def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
-        return str(self._use("release", claim, began=began, **_delay_body(delay))["state"])
+        return str(self._use("release", claim, began=began, **delay_body(delay))["state"])
 
     def _exchange(self, exchange: Exchange) -> Exchanged:
         body = {
             "worker": _worker(exchange.owner),
-            "updates": [_update_body(update) for update in exchange.updates],
+            "updates": [update_body(update) for update in exchange.updates],
             "demands": [asdict(demand) for demand in exchange.demands],
             "isolated_from": exchange.isolated_from,
             "is_idle": exchange.is_idle,
         }
         return from_json(Exchanged, self._call("POST", "/exchanges", body))
 
+    def _steps(self, claim: Claim, step: int | None = None) -> list[StepItem]:
+        items = self._use("steps", claim, repeatable=True, **({} if step is None else {"step": step}))
+        return [from_json(StepItem, item) for item in items]
+
+    def _add_once(self, claim: Claim, step: NewStep) -> None:
+        self._use(
+            "once", claim, repeatable=True, number=step.number, name=step.name, value=json.loads(step.value or "")
+        )
+
+    def questions(self, to: str | None = None) -> list[Task]:
+        query = urlencode({} if to is None else {"to": checked_text(to, "to")})
+        return [from_json(Task, task) for task in self._call("GET", f"/questions?{query}")]
+
+    def answer(self, task_id: str, answer: str, by: Actor = None) -> None:
+        self._act("answer", task_id, by, {"answer": answer if type(answer) is str else None})
+
     def _sweep(self) -> None:
         """The service does this."""
 
     def _use(self, verb: str, claim: Claim, *, repeatable: bool = False, **more: Any) -> Any:
-        body = {"claim": _claim_body(claim), **more}
+        body = {"claim": claim_body(claim), **more}
         return self._call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
@@ -316,7 +333,9 @@ class RemoteQueue(Queue):
         if self._works_on is not None and not set(names) <= self._works_on:
             raise Unauthorized("This token may not work on these queues.")
         listed = self.queues(with_ended=False)
-        return any(one.waiting + one.later + one.running for one in listed if one.queue in names)
+        return any(
+            one.waiting + one.later + one.running + one.suspended + one.blocked for one in listed if one.queue in names
+        )
 
     def note_worker(
         self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, pauses: Sequence[WorkerPause] | None = None
@@ -351,38 +370,5 @@ def _checked_task_id(task_id: object) -> str:
     return task_id
 
 
-def _claim_body(claim: Claim) -> dict[str, Any]:
-    """Return what the service needs of a claim."""
-    checked_claim(claim)
-    return {"task_id": claim.task_id, "owner": claim.owner, "fence": claim.fence}
-
-
-def _message_body(message: NewMessage) -> dict[str, Any]:
-    """Return a message that does not follow from a task, as the service takes it."""
-    return _following_body(message) | {"message_id": message.message_id, "hops": message.hops}
-
-
-def _following_body(message: NewMessage) -> dict[str, Any]:
-    """Return a message that follows from a task, as the service takes it."""
-    body = message.changed_options()  # An older service takes whatever uses no newer option.
-    if not message.inherits_recipient:
-        body["reply_to"] = message.reply_to
-    return {"to": message.queue, "payload": json.loads(message.payload), **body}
-
-
 def _renewed(claim: Claim, answer: dict[str, Any]) -> Claim:
     return replace(claim, **{field.name: answer[field.name] for field in fields(Claim) if field.name in answer})
-
-
-def _delay_body(delay: float | None) -> dict[str, Any]:
-    return {} if delay is None else {"delay": checked_delay(delay)}
-
-
-def _update_body(update: Update) -> dict[str, Any]:
-    body = {
-        field.name: getattr(update, field.name)
-        for field in fields(Update)
-        if getattr(update, field.name) != field.default
-    }
-    then = [_following_body(message) for message in update.then]
-    return body | {"claim": _claim_body(update.claim), "result": json.loads(update.result), "then": then}

@@ -74,6 +74,8 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("post", "/v1/tasks/{task}/cancel"): ({"why": "mine"}, hidden),
         ("post", "/v1/tasks/{task}/retry"): ({}, hidden),
         ("post", "/v1/tasks/{task}/continue"): ({"payload": {}}, hidden),
+        ("get", "/v1/questions"): (None, nothing),
+        ("post", "/v1/tasks/{task}/answer"): ({"answer": "yes"}, hidden),
         ("get", "/v1/queues"): (None, 200),  # It works on the same queue.
         ("post", "/v1/queues/{queue}/claim"): ({}, 403),
         ("get", "/v1/queues/{queue}/claimable"): (None, 403),
@@ -83,7 +85,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("get", "/v1/token"): (None, 200),
         **{
             ("post", f"/v1/claims/{verb}"): (of_worker, hidden)
-            for verb in ("renew", "resume", "checkpoint", "finish", "fail", "release")
+            for verb in ("renew", "resume", "checkpoint", "finish", "fail", "release", "steps", "once")
         },
     }
     paths = api.call("GET", "/openapi.json")[1]["paths"]

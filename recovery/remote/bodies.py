@@ -1,0 +1,66 @@
+"""Claims, messages and steps as the service takes them."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import fields
+from typing import Any
+
+from recovery.model.exchange import Update
+from recovery.model.messages import Claim
+from recovery.model.steps import NewStep, StepKind
+from recovery.model.validation import checked_delay
+from recovery.repositories.inbox import NewMessage
+from recovery.repositories.tasks import checked_claim
+
+
+def claim_body(claim: Claim) -> dict[str, Any]:
+    """Return what the service needs of a claim."""
+    checked_claim(claim)
+    return {"task_id": claim.task_id, "owner": claim.owner, "fence": claim.fence}
+
+
+def message_body(message: NewMessage) -> dict[str, Any]:
+    """Return a message that does not follow from a task, as the service takes it."""
+    return following_body(message) | {"message_id": message.message_id, "hops": message.hops}
+
+
+def following_body(message: NewMessage) -> dict[str, Any]:
+    """Return a message that follows from a task, as the service takes it."""
+    body = message.changed_options()  # An older service takes whatever uses no newer option.
+    if not message.inherits_recipient:
+        body["reply_to"] = message.reply_to
+    return {"to": message.queue, "payload": json.loads(message.payload), **body}
+
+
+def delay_body(delay: float | None) -> dict[str, Any]:
+    """Return the field for a delay, if there is one."""
+    return {} if delay is None else {"delay": checked_delay(delay)}
+
+
+def update_body(update: Update) -> dict[str, Any]:
+    """Return an update of an exchange, without the fields that have their defaults."""
+    body = {
+        field.name: getattr(update, field.name)
+        for field in fields(Update)
+        if getattr(update, field.name) != field.default
+    }
+    if update.step is not None:
+        body["step"] = _step_body(update.step)
+    then = [following_body(message) for message in update.then]
+    return body | {"claim": claim_body(update.claim), "result": json.loads(update.result), "then": then}
+
+
+def _step_body(step: NewStep) -> dict[str, Any]:
+    body = {"number": step.number, "kind": step.kind}
+    if step.kind is StepKind.SLEEP:
+        return body | {"seconds": step.seconds}
+    if step.kind is StepKind.ASK:
+        (question,) = step.messages
+        return {**body, "to": question.queue, **json.loads(question.payload), **_own_time(question)}
+    return body | {"messages": [following_body(call) | _own_time(call) for call in step.messages]}
+
+
+def _own_time(call: NewMessage) -> dict[str, Any]:
+    """Even the usual 7 days must be named: without them, a call gets the deadline of its caller."""
+    return {"expires_in": call.expires_in} if call.deadline is None else {}
