@@ -64,8 +64,8 @@ class ApiInThread(Api):
         self.port = listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
         served = service.Service(database_url, "", **settings)
-        self.queue = served.queue
-        app = served.app([*api.Api(served).routes(), *page.Page(served).routes()], ["127.0.0.1", "localhost"])
+        self.queue, self.pages = served.queue, page.Page(served)
+        app = served.app([*api.Api(served).routes(), *self.pages.routes()], ["127.0.0.1", "localhost"])
         self._server = uvicorn.Server(uvicorn.Config(wrap(app), log_config=None, ws="none"))
         served.is_ending = lambda: self._server.should_exit
         self._thread = threading.Thread(target=self._server.run, args=([listener],))
