@@ -191,6 +191,8 @@ class Sending:
         """Store a text as the continuation of a task."""
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
+        if any(self.options.values()):
+            raise typer.BadParameter("A continuation has the key and other options of its task. Leave them out.")
         task = explained(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):
             raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")

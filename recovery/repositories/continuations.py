@@ -32,7 +32,9 @@ def continue_task(tasks: TaskRepository, task_id: str, message: NewMessage) -> A
     tasks.actor(task_id, AuthContext(message.sender))
     row = tasks.stored(latest.task_id)
     _check_done(row)
-    child = make_child(replace(message, queue=row.queue, priority=row.priority, max_attempts=row.max_attempts), row)
+    key = row.key or f"continue:{row.task_id[:12]}"  # Two agents cannot share a conversation and a worktree.
+    options = {"queue": row.queue, "key": key, "priority": row.priority, "max_attempts": row.max_attempts}
+    child = make_child(replace(message, **options), row)
     child.hops = row.hops  # It has come through no further agent.
     (ack,) = InboxRepository(tasks.connection, tasks.settings).receive([child])
     if not ack.duplicate:

@@ -4,7 +4,8 @@ The prompt has a list of steps after the word SCRIPT. The number of tool results
 
     SCRIPT [{"call": "Bash", "args": {"command": "ls"}}, {"say": "done"}]
 
-A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error.
+A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error. A step with "until" is left out once a
+later message of the user has that text.
 
 It speaks what the three programs speak: the Responses API (codex, grok) and the Messages API (claude).
 """
@@ -44,6 +45,8 @@ def next_step(body: dict[str, Any]) -> dict[str, Any]:
         done += sum(part.get("type") == "tool_result" for part in parts if isinstance(part, dict))
         if message.get("role") == "user" and (found := re.search(r"SCRIPT (\[)", texts(content))):
             steps, done = json.JSONDecoder().raw_decode(texts(content), found.start(1))[0], 0
+        elif message.get("role") == "user":
+            steps = [step for step in steps if "until" not in step or step["until"] not in texts(content)]
     return steps[min(done, len(steps) - 1)]
 
 

@@ -13,7 +13,7 @@ def finish(queue):
 
 
 def test_6_12_a_continuation_joins_the_chain(open_queue):
-    """More often than `max_hops` allows, and once for each message id."""
+    """More often than `max_hops` allows, once for each message id, and one at a time."""
     queue = open_queue(principal="me")
     ids = [queue.send("code", {}, priority=3).task_id]
     finish(queue)
@@ -26,6 +26,8 @@ def test_6_12_a_continuation_joins_the_chain(open_queue):
     assert (task.queue, task.parent, task.root, task.priority) == ("code", ids[-2], ids[0], 3)
     with pytest.raises(PayloadCollision):
         queue.continue_task(ids[0], {"prompt": "More."}, message_id="m4")
+    together = [queue.continue_task(task_id, {}).task_id for task_id in (ids[0], ids[-1])]
+    assert [queue.task(task_id).state for task_id in together] == ["pending", "blocked"]
 
 
 def test_6_12_only_a_task_that_is_done_by_its_sender_or_an_operator(open_queue):
