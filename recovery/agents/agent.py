@@ -14,11 +14,12 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+from recovery.agents.acp import choose_agent, protocol_failure
 from recovery.agents.agent_steps import AgentSteps
 from recovery.agents.conversation import AGAIN, REQUEST, Conversation, prompt_of
 from recovery.agents.failures import complains, no_tools, obstacle
 from recovery.agents.places import NAME, OTHER_REPOSITORY, Worktree, checked_repository, folder_key, locked
-from recovery.agents.profiles import PROFILES, Report, events
+from recovery.agents.profiles import Report, events
 from recovery.agents.reports import last_error
 from recovery.agents.runs import Runs, checkpoint_of, has_refused, read_end, read_stream, run_prefix, tail
 from recovery.agents.worker_faults import check_program, sparing_the_task
@@ -44,6 +45,9 @@ class AgentHandler:
     What the agent may do is decided by the user's own configuration and `arguments`. It works in `folder`, one task at
     a time, or in a git worktree of its own of `repository`. It can send and call tasks of the queues `sends_to`, and
     ask the people `asks`.
+
+    With the agent `acp`, `arguments` is the command of any agent that speaks the Agent Client Protocol. It gets
+    permission for the kinds of tools in `allow`, and works in the session mode `mode`.
     """
 
     def __init__(
@@ -57,16 +61,15 @@ class AgentHandler:
         repository: str | None = None,
         sends_to: Sequence[str] = (),
         asks: Sequence[str] = (),
+        allow: Sequence[str] = (),
+        mode: str | None = None,
     ) -> None:
-        if agent not in PROFILES:
-            raise Misconfigured(
-                f"The agents are {', '.join(PROFILES)}. For another program, write it after two dashes."
-            )
+        agent, self._profile, self._arguments = choose_agent(agent, arguments, allow, mode)
         check_program(agent, Path(folder or ".").absolute())
         if folder is not None and repository is not None:
             raise Misconfigured("Choose a folder or a worktree, not both.")
-        self._queue, self._runs, self._name = queue, Runs(queue), agent
-        self._profile, self._arguments, self._instructions = PROFILES[agent], list(arguments), instructions
+        self._queue, self._runs, self._name = queue, Runs(queue), Path(agent).name
+        self._instructions = instructions
         self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
         self._asks = checked_names(asks, "--ask") if asks else ()
         self._has_tools = bool(sends_to or asks)
@@ -178,6 +181,7 @@ class AgentHandler:
             lock = make_data_folder("places") / folder_key(place)
         options = {"cwd": str(place), "place": str(lock), "environment": {}, "bytes_max": OUTPUT_BYTES_MAX}
         options |= {"chain": conversation.chain, "step": conversation.next_step}
+        options["cancel_seconds"] = self._profile.cancel_seconds
         unset = () if self._repository is None else OTHER_REPOSITORY
         run = self._runs.start(claim, command, prompt, session=session, unset=unset, **options)
         self._runs.wait(claim, run)
@@ -204,8 +208,10 @@ class AgentHandler:
             return Failed("The agent has ended, but a task that it sent was not stored.") if has_refused(run) else None
         end = read_end(run)
         has_ended_itself = end["why"] is None and end["code"] >= 0 and not end.get("was_signalled")
-        if has_ended_itself and (pause := obstacle(self._name, report, self._text(run))):
+        if has_ended_itself and (pause := obstacle(self._name, report, self._text(run), self._profile)):
             return pause
+        if has_ended_itself and (failure := protocol_failure(self._name, report, run)):
+            return failure
         why = end["why"] or f"{self._name} has ended without an answer (exit code {end['code']})"
         if has_ended_itself and report.error_code == "Cancelled":
             why = f"{self._name} has ended, because it wanted to use a tool that it may not use. Allow it after `--`"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final
 
-from recovery.agents.profiles import PROFILES
+from recovery.agents.profiles import PROFILES, Profile
 from recovery.agents.reports import Report, events, last_error
 from recovery.handlers import Postponed
 
@@ -24,9 +24,9 @@ WRONG_ARGUMENTS: Final = (
 )
 
 
-def obstacle(name: str, report: Report, output: str) -> Postponed | None:
+def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
     """Return the pause if no task could have been done, else None. `output` is all that the agent has printed."""
-    profile, status = PROFILES[name], report.status or 0
+    profile, status = profile or PROFILES[name], report.status or 0
     words = report.error or _plain_lines(output)
     is_refused = status in (HTTPStatus.PAYMENT_REQUIRED, HTTPStatus.TOO_MANY_REQUESTS)
     if is_refused or report.error_code == "usage_limit_reached" or _has_any(words, profile.limit_reached):

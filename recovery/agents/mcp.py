@@ -20,6 +20,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final, TextIO, TypeVar
 
+from recovery.agents.acp import TOOLS_LISTED
 from recovery.agents.agent_steps import AgentSteps, WaitingTools, prompt_payload
 from recovery.agents.runs import REFUSED
 from recovery.errors import Fenced, Misconfigured, NotFound, PayloadCollision, RecoveryError
@@ -347,7 +348,13 @@ def serve(url: str, table_prefix: str, role: Role) -> None:
                 keeping.cancel()
                 await session.leave()
 
-    server = MCPServer("recovery", instructions=INSTRUCTIONS + (TAKING if role.takes_from else ""), lifespan=lifespan)
+    class Server(MCPServer):
+        async def list_tools(self) -> list[Any]:
+            if role.run is not None:
+                (role.run / TOOLS_LISTED).touch()
+            return await super().list_tools()
+
+    server = Server("recovery", instructions=INSTRUCTIONS + (TAKING if role.takes_from else ""), lifespan=lifespan)
     add_tools(server, tools, role)
     server.run("stdio")
 

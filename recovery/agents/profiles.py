@@ -40,6 +40,8 @@ class Profile:
     """What its user has to run once, if it takes tools from its own configuration only."""
     unreachable: tuple[str, ...] = ()
     """What it prints when its model does not answer, and there is no HTTP status."""
+    cancel_seconds: float = 0.0
+    """How long it gets to cancel its turn after SIGTERM, before the processes that it has started get one too."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line."""

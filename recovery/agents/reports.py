@@ -7,13 +7,17 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from http import HTTPStatus
+from itertools import groupby
 from typing import Any, Final
 
 Event = dict[str, Any]
 SESSION: Final = re.compile(r"\w[\w.:-]{0,199}", re.ASCII)
 """A session id goes into a command line."""
-HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(status) ([45][0-9][0-9])\b")
+HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(status|API Error:) ([45][0-9][0-9])\b")
 NUMBER_MAX: Final = 2**50
+NOT_STARTED: Final = "not_started"
+"""The `error_code` of an agent that has failed before it got the prompt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +94,32 @@ def read_grok(log: Sequence[Event]) -> Report:
     return Report(answer, session, tokens(end.get("usage")))
 
 
+def read_acp(log: Sequence[Event]) -> Report:
+    """The events are those of `acp_client`. `error_code` is the stop reason."""
+    end, failure, message = _last(log, "end"), _last(log, "error"), _last_message(log)
+    stop_reason, has_model_failed = _text(end.get("stop_reason")), bool(_last(log, "model_failed"))
+    error = last_error(log) or (message.strip() if has_model_failed else "")
+    return Report(
+        message if stop_reason == "end_turn" and not has_model_failed else None,
+        _session(log, "session"),
+        tokens(end.get("usage")),
+        _number(_last(log, "cost").get("usd")),
+        error=error,
+        status=HTTPStatus.UNAUTHORIZED if failure.get("needs_sign_in") else _status(error),
+        error_code=NOT_STARTED if failure.get("stage") == "start" else stop_reason,
+        began=failure.get("stage") not in ("start", "load"),  # An agent need not report its tool calls.
+        denied_tools=tuple(sorted({_text(event.get("kind")) for event in _of_type(log, "denied")})),
+        lacks_our_tools=bool(end.get("lacks_our_tools")),
+    )
+
+
+def _last_message(log: Sequence[Event]) -> str:
+    """A message comes in pieces, and ends at a tool call or where the id changes."""
+    groups = groupby(_of_type(log, "text", "tool"), lambda event: (event["type"], event.get("message_id")))
+    messages = ("".join(_text(event.get("data")) for event in pieces) for _, pieces in groups)
+    return ("", *filter(str.strip, messages))[-1]
+
+
 def last_error(log: Sequence[Event]) -> str:
     """Return the last error that an agent has reported."""
     event = _last(log, "error", "result", "turn.failed")
@@ -105,8 +135,11 @@ def tokens(usage: Mapping[str, Any] | None) -> int | None:
 
 def _failed(log: Sequence[Event], session: str | None, *, began: bool) -> Report:
     error, stop_reason = last_error(log), _text(_last(log, "end").get("stopReason"))
-    status = int(match[1]) if (match := HTTP_STATUS.search(error)) else None
-    return Report(None, session, error=error or stop_reason, status=status, error_code=stop_reason, began=began)
+    return Report(None, session, error=error or stop_reason, status=_status(error), error_code=stop_reason, began=began)
+
+
+def _status(error: str) -> int | None:
+    return int(match[1]) if (match := HTTP_STATUS.search(error)) else None
 
 
 def _session(log: Sequence[Event], name: str) -> str | None:

@@ -74,6 +74,10 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     why = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
         time.sleep(LOOK_SECONDS)
+    if why is not None and run.get("cancel_seconds"):
+        program.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            program.wait(run["cancel_seconds"])
     end_all(str(folder), program.pid, with_children=True)
     log.join(POLITE_SECONDS)
     return program.wait(), why

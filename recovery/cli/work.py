@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from recovery import Queue, handlers
+from recovery.agents.acp import KINDS
 from recovery.agents.agent import AgentHandler
 from recovery.agents.command import CommandHandler
 from recovery.agents.pipeline import handing_on
@@ -48,8 +49,16 @@ PauseAfter = Annotated[
 ]
 Reload = Annotated[bool, typer.Option("--reload", help="Restart when your code changes.")]
 AgentName = Annotated[
-    str | None, typer.Option("--agent", metavar="NAME", help="Start claude, codex or grok for each task.")
+    str | None,
+    typer.Option(
+        "--agent", metavar="NAME", help="Start claude, codex or grok for each task. acp: the ACP agent after --."
+    ),
 ]
+AllowedKinds = Annotated[
+    list[str] | None,
+    typer.Option("--allow", metavar="KINDS", help=f"What an ACP agent gets permission for: {', '.join(KINDS)}."),
+]
+Mode = Annotated[str | None, typer.Option("--mode", metavar="NAME", help="The session mode of an ACP agent.")]
 Instructions = Annotated[
     Path | None, typer.Option("--instructions", metavar="FILE", help="What to tell the agent before each task.")
 ]
@@ -110,6 +119,8 @@ def work(
     handler: HandlerName = None,
     app: AppName = None,
     agent: AgentName = None,
+    allow: AllowedKinds = None,
+    mode: Mode = None,
     instructions: Instructions = None,
     folder: Folder = None,
     worktree: Repository = None,
@@ -151,13 +162,10 @@ def work(
         raise typer.BadParameter(
             "A worker takes one --handler or --app. For a handler per queue, register them all in one recovery.App."
         )
-    if ask and agent is None:
-        raise typer.BadParameter("--ask is for --agent. A script runs `recovery ask`, and a function calls task.ask.")
     if then and (handler or app):
         raise typer.BadParameter("--then is for programs and agents. A function returns Finish(result, then=[...]).")
-    if agent is not None and slots > 1 and worktree is None:
-        raise typer.BadParameter("Agents work in a folder one at a time. For --slots, add --worktree.")
-    place: dict[str, Any] = {"folder": folder, "repository": worktree}
+    check_agent_options(agent, ask, is_for_acp=bool(allow or mode), shares_folder=slots > 1 and worktree is None)
+    agent_options: dict[str, Any] = {"folder": folder, "repository": worktree, "allow": allow or (), "mode": mode}
     rules = "" if instructions is None else read_text(str(instructions), JSON_BYTES_MAX)
 
     def make_handler(queue: Queue) -> handlers.Handler | App:
@@ -170,7 +178,7 @@ def work(
     def make_program(queue: Queue) -> handlers.Handler:
         if agent is not None:
             return AgentHandler(
-                queue, agent, program or [], instructions=rules, sends_to=to or (), asks=ask or (), **place
+                queue, agent, program or [], instructions=rules, sends_to=to or (), asks=ask or (), **agent_options
             )
         return CommandHandler(queue, program or [])
 
@@ -201,6 +209,16 @@ def work(
         )
     code = Processes(team.jobs(metrics_address), grace_seconds=grace, once=once).run()
     raise typer.Exit(code or int(drain and team.has_failed[0]))
+
+
+def check_agent_options(agent: str | None, ask: list[str] | None, *, is_for_acp: bool, shares_folder: bool) -> None:
+    """Refuse options that need an agent, or do not work with one."""
+    if ask and agent is None:
+        raise typer.BadParameter("--ask is for --agent. A script runs `recovery ask`, and a function calls task.ask.")
+    if agent is None and is_for_acp:
+        raise typer.BadParameter("--allow and --mode need --agent acp.")
+    if agent is not None and shares_folder:
+        raise typer.BadParameter("Agents work in a folder one at a time. For --slots, add --worktree.")
 
 
 def load_app(name: str) -> App:
