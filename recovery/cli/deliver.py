@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from recovery import Dispatched, Queue, handlers
-from recovery.cli.options import AsJson, TablePrefix, Url, message_name, opened_when_there
+from recovery.cli.options import AsJson, Check, TablePrefix, Url, message_name, opened_when_there
 from recovery.cli.targets import Target, checked_targets
 from recovery.cli.terminal import one_line, reserve_output
 from recovery.cli.work import Once
@@ -62,6 +62,7 @@ def deliver(
     secret_file: SecretFiles = None,
     drain: Drain = False,
     once: Once = False,
+    check: Check = False,
     url: Url,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
@@ -73,6 +74,10 @@ def deliver(
     """
     hide_urls(url)
     targets = checked_targets(to, recipient, secret_file or [], apply)
+    if check:
+        if apply:
+            handlers.load(apply)
+        return
 
     def run(target: Target, _: Note) -> int:
         output = reserve_output()

@@ -77,6 +77,15 @@ class Team:
             jobs.append(Job(lambda _: metrics.serve(self._open, metrics_address, pipe), every_seconds=1.0))
         return jobs
 
+    def check(self, imports: Sequence[str]) -> None:
+        """Raise what a worker would raise at its start. A service may not be up yet, so then only import."""
+        if is_service(self.url):
+            for name in imports:
+                handlers.load(name)
+            return
+        with self._open() as queue:
+            self._new_worker(queue, 1)
+
     def _open(self) -> Queue:
         return opened_when_there(Queue, self.url, self.table_prefix, **self.settings)
 

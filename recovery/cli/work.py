@@ -15,7 +15,7 @@ from recovery.agents.command import CommandHandler
 from recovery.agents.pipeline import handing_on
 from recovery.app import SLOTS_MAX, App
 from recovery.cli.files import read_text
-from recovery.cli.options import AsJson, TablePrefix, UrlOrService, shown
+from recovery.cli.options import AsJson, Check, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
 from recovery.cli.terminal import one_line
 from recovery.compat.handlers import current_handler
@@ -140,6 +140,7 @@ def work(
     owner: Owner = None,
     lease_seconds: LeaseSeconds = None,
     metrics_address: MetricsAddress = None,
+    check: Check = False,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
@@ -201,6 +202,9 @@ def work(
         settings={"principal": principal} | ({} if lease_seconds is None else {"lease_seconds": lease_seconds}),
         as_json=as_json,
     )
+    if check:
+        team.check(handler or app or [])
+        return
     if not (drain or once):
         print(
             f"Waiting for tasks of {one_line(', '.join(queues or app or DEFAULT_QUEUES))} in {shown(url)}",

@@ -119,7 +119,7 @@ class Processes:
         try:
             while self._go_on():
                 self._reap()
-                time.sleep(LOOK_SECONDS)
+                self._pause()
         finally:
             self._signal_all(signal.SIGKILL)
             for number, handler in previous.items():
@@ -127,6 +127,9 @@ class Processes:
         if self._refusal:
             raise Misconfigured(self._refusal)
         return 128 + signal.SIGINT if self._signal == signal.SIGINT else self._code
+
+    def _pause(self) -> None:
+        time.sleep(LOOK_SECONDS)
 
     def _go_on(self) -> bool:
         """Start what is to be started. Return False when nothing is left to do."""
@@ -225,7 +228,10 @@ class Processes:
                 print(text, file=sys.stderr, flush=True)  # noqa: T201 - for whoever has pressed it
         elif time.monotonic() - self._signalled_at > 1:  # A terminal and `make` both send the first one.
             self._must_end_at = min(self._must_end_at, time.monotonic() + LAST_SECONDS)
-            self._signal_all(signal.SIGKILL)
+            self._end_now()
+
+    def _end_now(self) -> None:
+        self._signal_all(signal.SIGKILL)
 
     def _stop(self) -> None:
         self._signalled_at = time.monotonic()
