@@ -47,6 +47,7 @@ from recovery.model.messages import (
 )
 from recovery.model.overview import Concern, Overview
 from recovery.model.schedules import Schedule, Skip
+from recovery.model.webhooks import RefusedDelivery, Webhook
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import Counts, Explanation
 from recovery.operations.maintenance import restore
@@ -108,6 +109,7 @@ __all__ = [
     "Receiver",
     "Reconciled",
     "RecoveryError",
+    "RefusedDelivery",
     "Reply",
     "Schedule",
     "SchemaMismatch",
@@ -122,6 +124,7 @@ __all__ = [
     "Unavailable",
     "Unsettled",
     "Verdict",
+    "Webhook",
     "WorkerPause",
     "WorkerStatus",
     "WrongState",

@@ -145,6 +145,15 @@ class Busy(RecoveryError):
     retryable = True
 
 
+class RateLimited(Busy):
+    """A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."""
+
+    def __init__(self, rate: str, retry_after_seconds: int) -> None:
+        super().__init__(f"The rate of {rate} is used up. Nothing was stored. Send again in {retry_after_seconds} s.")
+        self.rate = rate
+        self.retry_after_seconds = retry_after_seconds
+
+
 class Unavailable(RecoveryError):
     """The database cannot be reached, or has no room. Nothing was changed. Call again later."""
 

@@ -335,6 +335,7 @@ class Access:
     created_at: float
     expires_at: float | None
     answers: bool = False
+    rate: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

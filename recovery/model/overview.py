@@ -17,11 +17,13 @@ REPLIES_RETRYING: Final = "replies_retrying"
 REPLIES_STALLED: Final = "replies_stalled"
 SCHEDULES_BROKEN: Final = "schedules_broken"
 SCHEDULES_LATE: Final = "schedules_late"
+WEBHOOK_REFUSED: Final = "webhook_refused"
 KINDS: Final = (
     QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER,
     *states.TASK_BAD_ENDS, states.RETRYING,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
     SCHEDULES_BROKEN, SCHEDULES_LATE,
+    WEBHOOK_REFUSED,
 )  # fmt: skip
 
 

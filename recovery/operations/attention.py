@@ -24,6 +24,7 @@ from recovery.repositories import OutboxRepository, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import RETRY
 from recovery.repositories.schedules import ScheduleRepository
+from recovery.repositories.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_parked, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
@@ -64,6 +65,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *_blocked(queues, workers),
         *survey.failures(None),
         *of_replies,
+        *_refused(WebhookRepository(connection, settings)),
         *survey.schedules(),
     )
     return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
@@ -110,6 +112,14 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> 
         if status.waiting and (why := obstacle(status, workers)):
             sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
             yield Concern(why.kind, status.waiting, sentence, why.command, status.queue)
+
+
+def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:
+    for name, refused in webhooks.refusals().items():
+        count = len(refused)
+        what = "1 delivery" if count == 1 else f"{count}{' or more' if count >= REFUSALS_MAX else ''} deliveries"
+        sentence = f"{what} refused by the webhook {name!r}"
+        yield _Rows(count, (), refused[0].reason).concern(kinds.WEBHOOK_REFUSED, sentence, suggested("webhook list"))
 
 
 class _Rows(NamedTuple):

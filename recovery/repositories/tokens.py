@@ -12,8 +12,9 @@ import sqlalchemy as sa
 from recovery.errors import InvalidEnvelope
 from recovery.model.canonical import content_hash
 from recovery.model.messages import Access
+from recovery.model.rates import checked_rate
 from recovery.model.validation import checked_names, checked_seconds, checked_text, is_text_key
-from recovery.repositories.base import Repository
+from recovery.repositories.rates import RateRepository
 from recovery.storage.clock import NOW, NOW_ONCE
 
 NAME_BYTES_MAX = 60
@@ -23,7 +24,7 @@ ID_CHARACTERS = 8
 """How much of its hash names a token."""
 
 
-class TokenRepository(Repository):
+class TokenRepository(RateRepository):
     """Creates, finds and revokes tokens."""
 
     def create(
@@ -35,6 +36,7 @@ class TokenRepository(Repository):
         expires_in: float | None,
         *,
         answers: bool = False,
+        rate: str | None = None,
     ) -> str:
         """Return a new token."""
         if "/" in checked_text(name, "name") or len(name.encode()) > NAME_BYTES_MAX:
@@ -53,12 +55,28 @@ class TokenRepository(Repository):
             "works_on": checked_names(list(works_on), "works_on") if works_on else (),
             "operates": operates is True,
             "answers": answers is True,
+            "rate": checked_rate(rate),
         }
+        self._check_name_is_free(name)
         token = f"recovery_{secrets.token_urlsafe(32)}"
         expires_at = None if expires_in is None else NOW + expires_in
         values = {"name": name, "rights": json.dumps(rights), "created_at": NOW, "expires_at": expires_at}
         self.execute(sa.insert(self.tables.tokens).values(token_hash=content_hash(token), **values))
         return token
+
+    def _check_name_is_free(self, name: str) -> None:
+        """With a webhook's name, a token could read its tasks, and take the ids of its deliveries."""
+        self.backend.lock_principals(self.connection)
+        taken = self.tables.webhooks.c.name
+        if self.execute(sa.select(taken).where(taken == name)).first():
+            raise InvalidEnvelope(f"A webhook has the name {name!r}. Give the token another name.", field="name")
+
+    def use_rate(self, access: Access, count: int) -> None:
+        """Count messages against the rate of a token that has one."""
+        assert access.rate is not None
+        tokens = self.tables.tokens
+        is_it = (tokens.c.name == access.name) & tokens.c.token_hash.startswith(access.token_id)
+        self._use_rate(tokens, is_it, access.rate, count)
 
     def find(self, token: str) -> Access | None:
         """Return what a token allows, or None if it is unknown, revoked or expired."""
@@ -97,4 +115,5 @@ def _access(row: Any) -> Access:
         created_at=row.created_at,
         expires_at=row.expires_at,
         answers=rights.get("answers", False),
+        rate=rights.get("rate"),
     )

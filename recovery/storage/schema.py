@@ -15,18 +15,14 @@ from sqlalchemy.sql.elements import Grouping
 
 from recovery.errors import Misconfigured
 from recovery.model import states
+from recovery.storage import service_tables
+from recovery.storage.columns import Key, Number, Seconds
 
-VERSION: Final = "0009"
+VERSION: Final = "0010"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
 NAMING: Final = {"ck": "ck_%(table_name)s_%(constraint_name)s", "pk": "pk_%(table_name)s"}
-
-Key: Final = sa.Text().with_variant(sa.Text(collation="C"), "postgresql")
-"""Text that is compared byte by byte, whatever the locale of the database."""
-Number: Final = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
-"""SQLite counts only a primary key of the type INTEGER up by itself."""
-Seconds: Final[sa.Double[float]] = sa.Double()
 
 
 class Tables:
@@ -46,7 +42,11 @@ class Tables:
         self.task_keys = _task_keys(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
         self.schedules = _schedules(metadata, prefix)
-        self.tokens = _tokens(metadata, prefix)
+        self.tokens = service_tables.tokens(metadata, prefix)
+        # Many applications that share the database have a table `webhooks` of their own.
+        self.webhooks = service_tables.webhooks(metadata, f"{prefix}recovery_")
+        self.webhook_digests = service_tables.webhook_digests(metadata, f"{prefix}recovery_")
+        self.webhook_refusals = service_tables.webhook_refusals(metadata, f"{prefix}recovery_")
         self.workers = _workers(metadata, prefix)
         # Alembic creates and updates this one. `check_schema` explains its second column.
         self.version = sa.Table(f"{prefix}recovery_version", sa.MetaData(), sa.Column("version_num", sa.String(32)))
@@ -285,19 +285,6 @@ def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("skips", sa.Text, nullable=False),
         sa.Column("error", sa.Text),
         sa.Column("payload", sa.Text, nullable=False),
-    )
-
-
-def _tokens(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """Who may use the service, and for what. Only the hash of a token is stored. `rights` is a JSON object."""
-    return sa.Table(
-        f"{prefix}tokens",
-        metadata,
-        sa.Column("token_hash", Key, primary_key=True),
-        sa.Column("name", Key, nullable=False),
-        sa.Column("rights", sa.Text, nullable=False),
-        sa.Column("created_at", Seconds, nullable=False),
-        sa.Column("expires_at", Seconds),
     )
 
 

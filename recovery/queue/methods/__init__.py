@@ -10,8 +10,9 @@ from recovery.queue.methods.replying import Replying
 from recovery.queue.methods.scheduling import Scheduling
 from recovery.queue.methods.sending import Sending
 from recovery.queue.methods.waiting import Waiting
+from recovery.queue.methods.webhooks import Webhooks
 from recovery.queue.methods.working import Working
 
 
-class Methods(Sending, Working, Waiting, Replying, Operating, Scheduling, Reading, FormerMethods):
+class Methods(Sending, Working, Waiting, Replying, Operating, Scheduling, Reading, Webhooks, FormerMethods):
     """The methods that are one transaction, or one savepoint in a transaction of the caller."""

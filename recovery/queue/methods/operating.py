@@ -102,17 +102,22 @@ class Operating(MethodsBase):
         operates: bool = False,
         answers: bool = False,
         expires_in: float | None = None,
+        rate: str | None = None,
     ) -> str:
         """Return a new token for the service. It is not stored, and cannot be shown again.
 
         With it, the principal `name` can send tasks to some queues, work on some, and, if it operates, act on the tasks
         of others. With `answers`, it can answer the questions to its name, or all if it operates, but cannot work.
+        A `rate` such as `600/minute` limits the messages that it sends.
         """
         return self._runner.write(
             lambda connection: self._tokens(connection).create(
-                name, sends_to, works_on, operates, expires_in, answers=answers
+                name, sends_to, works_on, operates, expires_in, answers=answers, rate=rate
             )
         )
+
+    def _use_rate(self, access: Access, count: int) -> None:
+        self._runner.write(lambda connection: self._tokens(connection).use_rate(access, count), repeatable=True)
 
     def access(self, token: str) -> Access | None:
         """Return what a token allows, or None if it is unknown, revoked or expired."""

@@ -94,6 +94,10 @@ class Backend(Protocol):
         """Take the write lock in a caller's transaction, if the database has only one."""
         ...
 
+    def lock_principals(self, connection: sa.Connection) -> None:
+        """Wait for other transactions that give a name to a token or a webhook."""
+        ...
+
     def prepare_engine(self, engine: sa.Engine) -> None:
         """Change a new engine, before its first connection."""
         ...

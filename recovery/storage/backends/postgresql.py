@@ -133,6 +133,9 @@ class PostgreSQL:
     def lock_for_writing(self, connection: sa.Connection, table: sa.Table) -> None:
         pass
 
+    def lock_principals(self, connection: sa.Connection) -> None:
+        connection.exec_driver_sql("SELECT pg_advisory_xact_lock(hashtextextended('recovery:principals', 0))")
+
     def prepare_engine(self, engine: sa.Engine) -> None:
         for event in ("before_cursor_execute", "commit"):
             sa.event.listen(engine, event, _watch_next)

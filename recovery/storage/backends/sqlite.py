@@ -174,6 +174,9 @@ class SQLite:
         if mode != "wal":
             raise Misconfigured(f"SQLite cannot use WAL for this file, and stays at {mode}. Use a local disk.")
 
+    def lock_principals(self, connection: sa.Connection) -> None:
+        pass
+
     def lock_for_migration(self, connection: sa.Connection) -> None:
         pass  # BEGIN IMMEDIATE has waited already.
 
