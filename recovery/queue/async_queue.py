@@ -22,7 +22,7 @@ from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
 from recovery.queue.joining import AsyncBind, AsyncJoined
 from recovery.queue.queue import NOT_ENDED, Queue, pauses
 from recovery.queue.receiver import Receiver
-from recovery.queue.waking import AsyncAlarm
+from recovery.queue.waking import CANCELLATIONS, AsyncAlarm
 from recovery.storage.database import Database
 from recovery.storage.settings import Settings
 
@@ -104,11 +104,16 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
     async def _call(self, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a method in a thread. If the caller is cancelled, wait for the end of the transaction first."""
-        running = self._threads.submit(contextvars.copy_context().run, partial(method, *args, **kwargs))
+        cancellations: list[BaseException] = []
+        context = contextvars.copy_context()
+        context.run(CANCELLATIONS.set, cancellations)
+        running = self._threads.submit(context.run, partial(method, *args, **kwargs))
         answer = asyncio.wrap_future(running)
         try:
             return await asyncio.shield(answer)
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as cancellation:
+            cancellations.append(cancellation)
+            answer.add_done_callback(lambda done: done.cancelled() or done.exception())  # Or asyncio would log it.
             while not (running.cancel() or running.done()):
                 try:
                     await asyncio.wait([answer])

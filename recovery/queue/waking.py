@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TypeAlias
@@ -18,6 +19,8 @@ from recovery.storage.watcher import Outlook, Watch, watching
 
 Wake: TypeAlias = Callable[[], object]
 Watching: TypeAlias = AbstractContextManager[None]
+CANCELLATIONS: ContextVar[Sequence[BaseException]] = ContextVar("cancellations", default=())
+"""In a thread of an AsyncQueue, this gets an item when the caller is cancelled, so that a long wait can end."""
 
 
 class Watches:

@@ -15,10 +15,12 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError, ProtocolError, Pr
 
 from recovery import errors
 from recovery.model.messages import Claim
+from recovery.queue.waking import CANCELLATIONS
 from recovery.remote.connections import Connections
 from recovery.remote.protocol import PROTOCOL, PROTOCOL_HEADER
 from recovery.remote.tokens import read_token, with_token
 from recovery.storage.backends import BUSY_SECONDS
+from recovery.storage.log import warn_once
 
 ANSWER_SECONDS: Final = 30.0
 """How long an answer may take."""
@@ -49,11 +51,13 @@ class Client:
         self._token = read_token(self.url)
         place = sa.URL.create(url.drivername, host=url.host, port=url.port, database=url.database)
         self._connections = Connections(place.render_as_string().rstrip("/").removesuffix("/v1"))
+        self._is_closed = False
         self.bytes_max = 0
         """How much a request may have, if that is known."""
 
     def close(self) -> None:
         """Close the connections."""
+        self._is_closed = True
         self._connections.close()
 
     def call(
@@ -81,7 +85,7 @@ class Client:
         give_up_at = 0.0
         while True:
             try:
-                return self._once(method, path, data, ANSWER_SECONDS + wait_seconds)
+                return self._within_rate(method, path, data, ANSWER_SECONDS + wait_seconds)
             except Refused as refusal:
                 raise _error(refusal, task_id, claim) from None
             except errors.CommitUnknown as error:
@@ -97,6 +101,19 @@ class Client:
                 if time.monotonic() > give_up_at:
                     raise unknown from error
             time.sleep(random.uniform(*PAUSE_SECONDS))
+
+    def _within_rate(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
+        """Send a request, and wait for as long as the token's rate demands."""
+        while True:
+            try:
+                return self._once(method, path, data, timeout)
+            except errors.RateLimited as error:
+                warn_once(f"The token's rate of {error.rate} is used up. Messages wait until it allows them.")
+                until = time.monotonic() + error.retry_after_seconds
+                while time.monotonic() < until:
+                    time.sleep(random.uniform(*PAUSE_SECONDS))
+                    if self._is_closed or CANCELLATIONS.get():
+                        raise
 
     def _once(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
         token = self._token
@@ -148,6 +165,8 @@ class Client:
         try:
             problem = json.loads(answer.data)
             kind = getattr(errors, str(problem.get("error")), None)
+            if answer.status == 429 and kind is errors.Busy:
+                return errors.RateLimited(problem["limit"], problem["retry_after"])
             if kind in (
                 errors.Busy,
                 errors.Unavailable,
