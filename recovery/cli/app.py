@@ -54,6 +54,7 @@ GROUPS: Final = {
         "serve": ("serve:serve", "Run the HTTP API and the web page."),
         "up": ("serve:up", "Migrate, serve and work in one command."),
         "token": ("serve:tokens", "Create, list and revoke tokens."),
+        "webhook": ("webhooks:webhooks", "Create, list and remove webhooks."),
     },
     "Maintain the database": {
         "migrate": ("database:migrate", "Create the tables, or upgrade them to this release."),

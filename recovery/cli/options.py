@@ -53,6 +53,9 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, which is recorded.")]
 Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reason, which is recorded.")]
 Check = Annotated[bool, typer.Option("--check", hidden=True, help="For `recovery up`: only check the options.")]
+Rate = Annotated[
+    str | None, typer.Option(metavar="N/UNIT", help="Limit the messages that it sends, such as 600/minute.")
+]
 TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 
 ID_CHARACTERS: Final = 12

@@ -16,7 +16,7 @@ from typer.main import get_command
 
 import recovery
 from recovery import Queue
-from recovery.cli.options import AsJson, DatabaseCommand, TablePrefix, Url, age, opened, opened_when_there, shown
+from recovery.cli.options import AsJson, DatabaseCommand, Rate, TablePrefix, Url, age, opened, opened_when_there, shown
 from recovery.cli.team import purge_job
 from recovery.cli.terminal import clock_time, table
 from recovery.cli.work import work
@@ -164,6 +164,7 @@ def create(
     operate: Annotated[bool, typer.Option("--operate", help="Let it see and change the tasks of others.")] = False,
     answer: Annotated[bool, typer.Option("--answer", help="Let it answer questions. Not with --work.")] = False,
     expires: Annotated[str | None, typer.Option("--expires", metavar="TIME", help="Such as 12h or 30d.")] = None,
+    rate: Rate = None,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
@@ -173,7 +174,7 @@ def create(
     """
     if not (send or work or operate or answer):
         raise typer.BadParameter("Say what the token allows: --send QUEUE, --work QUEUE, --answer or --operate.")
-    rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer}
+    rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer, "rate": rate}
     with opened(Queue, url, table_prefix) as queue:
         print(queue.create_token(name, operates=operate, expires_in=age(expires) if expires else None, **rights))
 
@@ -187,7 +188,7 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
         for access in accesses:
             print(json.dumps(asdict(access)))
         return
-    rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON", "ANSWERS")]
+    rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON", "ANSWERS", "RATE")]
     for access in accesses:
         expires = "never" if access.expires_at is None else clock_time(access.expires_at)
         queues = (", ".join(access.sends_to), ", ".join(access.works_on))
@@ -199,9 +200,11 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
                 "yes" if access.operates else "no",
                 *queues,
                 "yes" if access.answers else "",
+                access.rate or "",
             )
         )
-    print("\n".join(table(rows)))
+    has_rates = any(access.rate for access in accesses)
+    print("\n".join(table([row if has_rates else row[:-1] for row in rows])))
 
 
 @tokens.command()
