@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import logging
 import os
 import re
 import signal
@@ -217,6 +218,7 @@ async def main() -> NoReturn:
     split = sys.argv.index("--")
     options, command = parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :]
     prompt, pipe = sys.stdin.buffer.read().decode(), asyncio.subprocess.PIPE
+    logging.getLogger("acp").setLevel(logging.CRITICAL)  # It logs a traceback for each notification that we ignore.
     try:
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
     except OSError as error:

@@ -98,7 +98,7 @@ def read_acp(log: Sequence[Event]) -> Report:
     """The events are those of `acp_client`. `error_code` is the stop reason."""
     end, failure, message = _last(log, "end"), _last(log, "error"), _last_message(log)
     stop_reason, has_model_failed = _text(end.get("stop_reason")), bool(_last(log, "model_failed"))
-    error = last_error(log) or (message.strip() if has_model_failed else "")
+    error = last_error(log) or (message.strip() if has_model_failed else stop_reason)
     return Report(
         message if stop_reason == "end_turn" and not has_model_failed else None,
         _session(log, "session"),
