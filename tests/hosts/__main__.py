@@ -1,7 +1,8 @@
 """`make hosts`: the real coding agents as workers, with a scripted model and without a network.
 
 Each program is installed from the package index, pinned, into `.hosts`. It gets an empty home. What cannot be installed
-is a sentence in the table. The exit code is 1 if a rule was broken.
+is a sentence in the table. Each runs by its own profile and by ACP, for which two need an adapter from npm. The exit
+code is 1 if a rule was broken.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +40,10 @@ class Host:
     shell: str
     """The name of its tool that runs a command."""
     arguments: tuple[str, ...]
-    """Its user's permission to run commands."""
+    """Its user's permission to run commands, or with ACP its command."""
+    acp_options: tuple[str, ...] = ()
+    adapter: str | None = None
+    """The npm package by which it speaks ACP."""
 
     def run(self, command: str) -> dict[str, Any]:
         """The step that runs a command."""
@@ -49,16 +53,35 @@ class Host:
 
     def send(self, name: str, to: str, prompt: str) -> dict[str, Any]:
         """The step that sends a task to another queue."""
-        task = {"to": to, "prompt": prompt}
+        return self.tool(name, "send_task", {"to": to, "prompt": prompt})
+
+    def tool(self, name: str, tool: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        """The step that calls one of our tools."""
         if name == "grok":
-            return {"call": "use_tool", "args": {"tool_name": "recovery__send_task", "tool_input": task}}
-        return {"call": "mcp__recovery/send_task" if name == "codex" else "mcp__recovery__send_task", "args": task}
+            return {"call": "use_tool", "args": {"tool_name": f"recovery__{tool}", "tool_input": arguments}}
+        return {"call": f"mcp__recovery/{tool}" if name == "codex" else f"mcp__recovery__{tool}", "args": arguments}
 
 
 HOSTS = {
     "claude": Host("claude-agent-sdk==0.2.195", "claude_agent_sdk/_bundled/claude", "Bash", ("--allowedTools", "Bash")),
     "codex": Host("openai-codex==0.167.0", "codex_cli_bin/bin/codex", "exec_command", ()),
     "grok": Host("grok-cli-bin==0.2.111", "grok_cli_bin/bin/grok", "run_terminal_command", ("--always-approve",)),
+}
+ALLOW = ("--allow", "execute")
+HOSTS |= {
+    "claude-acp": replace(
+        HOSTS["claude"],
+        arguments=("claude-agent-acp",),
+        acp_options=ALLOW,
+        adapter="@agentclientprotocol/claude-agent-acp@0.49.0",
+    ),
+    "codex-acp": replace(
+        HOSTS["codex"],
+        arguments=("codex-acp",),
+        acp_options=(*ALLOW, "--mode", "workspace-write"),
+        adapter="@agentclientprotocol/codex-acp@2.13.0",
+    ),
+    "grok-acp": replace(HOSTS["grok"], arguments=("grok", "agent", "stdio"), acp_options=ALLOW),
 }
 CODEX = """model = "scripted"
 model_provider = "local"
@@ -83,7 +106,8 @@ base_url = "{url}/v1"
 api_key = "made-up"
 api_backend = "responses"
 context_window = 200000
-[mcp_servers.recovery]
+"""
+GROK_TOOLS = """[mcp_servers.recovery]
 command = "{python}"
 args = ["-m", "recovery", "mcp"]
 """
@@ -95,6 +119,11 @@ def install(host: Host) -> Path | None:
     if not python.exists():
         subprocess.run([sys.executable, "-m", "venv", PLACE], check=True)
     subprocess.run([python, "-m", "pip", "install", "--quiet", host.package], check=False, capture_output=True)
+    if host.adapter is not None:
+        # The optional packages are further copies of the programs.
+        npm = ["npm", "install", "--prefix", PLACE, "--no-audit", "--omit=optional", "--save-exact", host.adapter]
+        if not shutil.which("npm") or subprocess.run(npm, check=False, capture_output=True).returncode:
+            return None
     found = list(PLACE.glob(f"lib/python*/site-packages/{host.binary}"))
     return found[0] if found else None
 
@@ -103,18 +132,25 @@ class Trial:
     """One program with a home, a database and a folder of its own."""
 
     def __init__(self, name: str, binary: Path, url: str, folder: Path) -> None:
-        self.name, self.host, self.folder = name, HOSTS[name], folder
+        self.name, self.host, self.folder = binary.name, HOSTS[name], folder
+        self.turn_seconds = 0.0
         home, programs = folder / "home", folder / "bin"
         for place in (home / ".codex", home / ".grok", programs, folder / "work"):
             place.mkdir(parents=True)
-        (programs / name).symlink_to(binary)
+        (programs / self.name).symlink_to(binary)
+        if self.host.adapter is not None:
+            (programs / "node").symlink_to(shutil.which("node"))
+            (programs / self.host.arguments[0]).symlink_to(PLACE / "node_modules" / ".bin" / self.host.arguments[0])
+        grok = GROK if self.host.acp_options else GROK + GROK_TOOLS
         (home / ".codex" / "config.toml").write_text(CODEX.format(url=url))
-        (home / ".grok" / "config.toml").write_text(GROK.format(url=url, python=sys.executable))
+        (home / ".grok" / "config.toml").write_text(grok.format(url=url, python=sys.executable))
         self.environment = {
             "PATH": f"{programs}:{Path(sys.executable).parent}:/usr/local/bin:/usr/bin:/bin",
             "HOME": str(home),
             "LANG": "C.UTF-8",
             "PYTHONPATH": str(ROOT),
+            "CODEX_PATH": str(programs / "codex"),
+            "CLAUDE_CODE_EXECUTABLE": str(programs / "claude"),
             "DUMMY_KEY": "made-up",
             "ANTHROPIC_API_KEY": "made-up",
             "ANTHROPIC_BASE_URL": url,
@@ -144,7 +180,7 @@ class Trial:
             "--as",
             "coder",
             "--agent",
-            self.name,
+            *(("acp", *self.host.acp_options) if self.host.acp_options else (self.name,)),
             "--lease-seconds",
             "3",
             *options,
@@ -174,7 +210,9 @@ class Trial:
     def answers(self) -> str:
         """Whether it works on a task, and gives the answer."""
         task_id = self.send(self.host.run("echo 1 > answered"), {"say": "all done"})
+        started_at = time.monotonic()
         self.recovery(*self.worker("--once"))
+        self.turn_seconds = time.monotonic() - started_at
         task = self.task(task_id)
         good = (
             task["result"] and task["result"]["answer"] == "all done" and (self.folder / "work" / "answered").exists()
@@ -212,7 +250,7 @@ class Trial:
                 self.command(*self.worker()), cwd=self.folder / "work", env=self.environment,
                 stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             )  # fmt: skip
-            time.sleep(random.uniform(0.8, 3.0))
+            time.sleep(random.uniform(0.3, 1.0) * (self.turn_seconds + 0.7))
             worker.kill()
             worker.wait()
             for process_id in self.processes() if with_agent else ():
@@ -229,13 +267,14 @@ class Trial:
 def tried(name: str, binary: Path | None, url: str, rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if binary is None:
-        return name, f"could not be installed ({HOSTS[name].package})", "", "", "", ""
+        return name, f"could not be installed ({HOSTS[name].adapter or HOSTS[name].package})", "", "", "", ""
     version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False).stdout
     number = re.search(r"\d+\.\d+\.\d+", version)
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     trial = Trial(name, binary, url, folder)
+    answers = trial.answers()  # This also measures a turn, so that the kills are spread over one.
     killed = [trial.survives(rounds, with_agent=with_agent) for with_agent in (False, True)]
-    row = (f"{name} {number[0] if number else ''}", trial.answers(), trial.hands_on(), trial.spares_the_task(), *killed)
+    row = (f"{name} {number[0] if number else ''}", answers, trial.hands_on(), trial.spares_the_task(), *killed)
     shutil.rmtree(folder, ignore_errors=True)
     return row
 
@@ -244,12 +283,12 @@ def main() -> int:
     """Try all programs, and print the table."""
     parser = argparse.ArgumentParser(prog="python -m tests.hosts", description=__doc__)
     parser.add_argument("--rounds", type=int, default=20, help="how often to kill each worker (default: 20)")
-    parser.add_argument("names", nargs="*", default=list(HOSTS), help="claude, codex or grok")
+    parser.add_argument("names", nargs="*", default=list(HOSTS), help=", ".join(HOSTS))
     options = parser.parse_args()
     url = model.start()
     binaries = {name: install(HOSTS[name]) for name in options.names}
     header = ("", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
-    with ThreadPoolExecutor() as pool:  # They mostly wait.
+    with ThreadPoolExecutor(3) as pool:  # They mostly wait.
         rows = list(pool.map(lambda name: tried(name, binaries[name], url, options.rounds), options.names))
     text = "\n".join(f"| {' | '.join(row)} |" for row in [header, ("---",) * len(header), *rows])
     print(text, flush=True)  # noqa: T201 - the table is what this is for
