@@ -1,6 +1,7 @@
 """Requests that split, join and ask end right, although workers are killed and the database restarts."""
 
 import contextlib
+import os
 import random
 import time
 from collections import Counter
@@ -41,6 +42,24 @@ def work(payload, task, claim):
         raise Permanent("does not compile")
     return payload["part"]
 """
+SCRIPT = r"""
+payload=$(cat)
+name=$(printf %s "$payload" | sed 's/^[^0-9]*\([0-9]*\).*/\1/')
+case $payload in
+    '{"prompt"'*) touch "published $name"; echo published; exit;;
+    '{"part":"0 page'*) [ -e mended ] || exit 65;;
+esac
+case $payload in '{"part"'*) echo "$payload"; exit;; esac
+
+plan=$(recovery once -- printf '{"part": "%s"}\n' "$name api $$" "$name page $$")
+parts=$(echo "$plan" | recovery call code --each -)
+if [ "$(recovery ask boss "Publish $name?" yes no)" = no ]; then
+    echo "not published"
+else
+    recovery call publish "$parts"
+fi
+"""
+"""Careless on purpose: it would publish if `recovery ask` ever returned without an answer."""
 QUEUES = ("--queue", "release", "--queue", "code", "--queue", "publish")
 
 
@@ -127,3 +146,11 @@ def check_releases(command, server, arguments, workers, requests=REQUESTS):
 def test_a_function(command, server, workers, slots):
     (command.folder / "firm.py").write_text(FIRM)
     check_releases(command, server, ("--handler", "firm:work", "--slots", slots), workers)
+
+
+@pytest.mark.parametrize(("workers", "slots"), [(1, 1), (2, 3)])
+def test_a_shell_script(command, server, workers, slots, tmp_path):
+    """Each request starts dozens of processes, so there are only a few unless SCRIPT_REQUESTS says otherwise."""
+    command.environment["XDG_DATA_HOME"] = str(tmp_path)
+    requests = int(os.environ.get("SCRIPT_REQUESTS", "6"))
+    check_releases(command, server, ("--slots", slots, "--", "sh", "-ec", SCRIPT), workers, requests)
