@@ -16,10 +16,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from recovery.compat.fields import current_dict
-from recovery.errors import RecoveryError
 from recovery.http.exchange import pauses_of, run_exchange
 from recovery.http.openapi import ENDPOINTS, document
-from recovery.http.problems import UNKNOWN, Answer, Problem, problem_of
+from recovery.http.problems import Answer, Problem, answering_errors
 from recovery.http.requests import (
     BODY_BYTES_MAX,
     claim_of,
@@ -41,6 +40,7 @@ from recovery.http.service import (
     shown,
     visible_part,
 )
+from recovery.http.webhooks import WebhookApi
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Access, AuthContext, Claim
 from recovery.model.validation import BATCH_MAX, checked_int, checked_names, checked_text
@@ -71,7 +71,7 @@ class Api:
         """When each worker has last asked for tasks of each queue."""
 
     def routes(self) -> list[Route]:
-        """Return all routes. Each has to be in the description."""
+        """Return all routes. Each that takes a token has to be in the description."""
         works: dict[str, dict[str, Work]] = {}
         for endpoint in ENDPOINTS:
             works.setdefault(endpoint.path, {})[endpoint.method] = partial(endpoint.answer, self._service)
@@ -96,6 +96,7 @@ class Api:
 
         return [
             Route("/openapi.json", openapi),
+            WebhookApi(self._service).route(),
             *(
                 Route(f"/v1{path.replace('}', ':path}')}", self._guarded(path, methods), methods=list(methods))
                 for path, methods in works.items()
@@ -107,23 +108,16 @@ class Api:
         operations = self._description["paths"][f"/v1{path}"]
 
         async def answer(request: Request) -> Response:
-            try:
-                method = "GET" if request.method == "HEAD" else request.method
-                access = await self._access(request)
-                if PROTOCOL_HEADER in request.headers:
-                    refuse_unknown_fields(request, operations[method.lower()])
-                response = await works[method](request, access)
-                if is_first_client(request.headers) and (route := FIRST_ROUTES.get(f"{method} {path}")):
-                    return await self._call(in_shape, response, route[1])
-                return response
-            except (Problem, RecoveryError) as error:
-                return problem_of(error).response()
-            except ClientDisconnect:
-                return Response(status_code=400)
-            except asyncio.CancelledError:  # The server ends.
-                return Problem(503, UNKNOWN, error="CommitUnknown").response()
+            method = "GET" if request.method == "HEAD" else request.method
+            access = await self._access(request)
+            if PROTOCOL_HEADER in request.headers:
+                refuse_unknown_fields(request, operations[method.lower()])
+            response = await works[method](request, access)
+            if is_first_client(request.headers) and (route := FIRST_ROUTES.get(f"{method} {path}")):
+                return await self._call(in_shape, response, route[1])
+            return response
 
-        return answer
+        return answering_errors(answer)
 
     async def _access(self, request: Request) -> Access:
         """Return what the token of a request allows."""
@@ -145,6 +139,7 @@ class Api:
         if isinstance(body, dict) and "parent" in body:
             parent = claim_of(body.pop("parent"), access, "parent")
         envelopes = [envelope_of(item, access) for item in items]
+        await self._service.use_rate(access, len(envelopes))
         auth, queue = AuthContext(access.name), self._service.queue
         if isinstance(body, list):
             acks = await self._call(queue.receive_all, envelopes, auth)

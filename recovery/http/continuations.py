@@ -30,6 +30,7 @@ async def continue_task(service: Service, request: Request, access: Access) -> R
     check_names(body, ("payload", "message_id"))
     queue = service.queue_of(access)
     queue.settings = replace(queue.settings, operators=[access.name] if access.operates else [])
+    await service.use_rate(access)
     ack = await service.call(queue.continue_task, task.task_id, body.get("payload"), message_id=body.get("message_id"))
     return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 

@@ -46,6 +46,7 @@ async def retry(service: Service, request: Request, access: Access) -> Response:
     body = await read_json(request, {})
     options = {"why": member(body, "why", str, None), "expires_in": body.get("expires_in", EXPIRES_IN)}
     options["from_start"] = member(body, "from_start", bool, default=False)
+    await service.use_rate(access)
     ack = await service.call(service.queue.retry, task.task_id, by=actor(access), **options)
     return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 

@@ -49,6 +49,7 @@ PROBLEMS: Final = {
     "409": "Other content is stored under this id, the task is in another state, or the claim is not valid any more.",
     "413": "The body is too large.",
     "422": "A field breaks a rule.",
+    "429": "The token's rate is used up, and nothing was stored. Send again after the seconds in `Retry-After`.",
     "503": "The database does not answer, or the outcome is unknown. Send the same request again.",
 }
 LIMIT: Final = "By default, 100. A page has fewer if the tasks are large. The last one is empty."
@@ -119,6 +120,7 @@ def schemas() -> dict[str, Any]:
                 "field": TEXT,
                 "limit": {"description": "The limit that the field breaks."},
                 "error": TEXT | {"description": "The error of the contract, such as Fenced or PayloadCollision."},
+                "retry_after": {"type": "integer", "description": "The seconds until the rate allows this request."},
                 "identity": TEXT | {"description": "The message id that is taken."},
             },
         ),

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from starlette.responses import JSONResponse
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, Response
 
 from recovery.errors import (
     Busy,
@@ -14,6 +17,7 @@ from recovery.errors import (
     InvalidEnvelope,
     NotFound,
     PayloadCollision,
+    RateLimited,
     ReadOnly,
     RecoveryError,
     Unauthorized,
@@ -61,7 +65,7 @@ class Problem(Exception):
             "limit": self.limit,
             **self._more,
         }
-        headers = {"Retry-After": "1"} if self.status == 503 else {}
+        headers = {"Retry-After": str(members.get("retry_after", 1))} if self.status in (429, 503) else {}
         headers |= {"WWW-Authenticate": "Bearer"} if self.status == 401 else {}
         headers |= {"Connection": "close"} if self.status in (408, 413) else {}  # The rest of the body is not read.
         return Answer(
@@ -76,6 +80,8 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
     """Return the problem for an error of the library."""
     if isinstance(error, Problem):
         return error
+    if isinstance(error, RateLimited):  # Clients of every release know Busy.
+        return Problem(429, str(error), "rate", error.rate, error="Busy", retry_after=error.retry_after_seconds)
     status = next((status for kind, status in STATUS if isinstance(error, kind)), 500)
     name = type(error).__name__
     if status == 404:
@@ -88,3 +94,19 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
     identity = error.identity if isinstance(error, PayloadCollision) else None
     limit = limit if isinstance(limit, int | float | str) else None
     return Problem(status, str(error), field or None, limit, error=name, identity=identity)
+
+
+def answering_errors(work: Callable[[Request], Awaitable[Response]]) -> Callable[[Request], Awaitable[Response]]:
+    """Return a route's function that answers every error as a problem."""
+
+    async def answer(request: Request) -> Response:
+        try:
+            return await work(request)
+        except (Problem, RecoveryError) as error:
+            return problem_of(error).response()
+        except ClientDisconnect:
+            return Response(status_code=400)
+        except asyncio.CancelledError:  # The server ends.
+            return Problem(503, UNKNOWN, error="CommitUnknown").response()
+
+    return answer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import fields
 from typing import Any, Final, TypeVar
 
@@ -27,20 +27,40 @@ SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "hops"}
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
     """Return the body. Too much is refused before it is read."""
-    length = request.headers.get("content-length", "0")
     data = bytearray()
+    await stream_body(request, bytes_max, data.extend)
+    return bytes(data)
+
+
+async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], object]) -> None:
+    """Call `take` with each part of the body. Raises Problem if it is too large or too slow."""
+    length, size_bytes = request.headers.get("content-length", "0"), 0
     if length.isdigit() and int(length) <= bytes_max:
         try:
             async with asyncio.timeout(BODY_SECONDS):
                 async for chunk in request.stream():
-                    data += chunk
-                    if len(data) > bytes_max:
+                    size_bytes += len(chunk)
+                    if size_bytes > bytes_max:
                         break
+                    take(chunk)
                 else:
-                    return bytes(data)
+                    return
         except TimeoutError as error:
             raise Problem(408, f"The body must arrive within {BODY_SECONDS:.0f} seconds.") from error
-    raise Problem(413, f"A request may have {bytes_max} bytes.", limit=bytes_max)
+    raise too_large(bytes_max)
+
+
+def too_large(bytes_max: int) -> Problem:
+    """Return the problem for a body of more bytes than this."""
+    return Problem(413, f"A request may have {bytes_max} bytes.", limit=bytes_max)
+
+
+def parse_json(data: bytes) -> Any:
+    """Return the value of a body. Raises Problem."""
+    try:
+        return json.loads(data, parse_constant=int)  # Refuses NaN.
+    except (ValueError, RecursionError) as error:
+        raise Problem(400, "The body is not valid JSON.") from error
 
 
 async def read_json(request: Request, default: Any = None) -> Any:
@@ -48,10 +68,7 @@ async def read_json(request: Request, default: Any = None) -> Any:
     data = await read_body(request)
     if not data and default is not None:
         return default
-    try:
-        body = json.loads(data, parse_constant=int)  # Refuses NaN.
-    except (ValueError, RecursionError) as error:
-        raise Problem(400, "The body is not valid JSON.") from error
+    body = parse_json(data)
     if default is not None and not isinstance(body, dict):
         raise Problem(422, "The body must be a JSON object.")
     if isinstance(body, dict) and hasattr(request.state, "body_fields"):

@@ -33,6 +33,7 @@ from recovery.model.labels import requests_of
 from recovery.model.messages import Access, AuthContext, Task
 from recovery.model.states import ASKED, TASK_ENDED
 from recovery.model.validation import is_text_key
+from recovery.model.webhooks import PATH_PREFIX
 from recovery.operations.explain import Explanation
 from recovery.operations.listing import PAGE_MAX
 from recovery.queue import Queue
@@ -103,6 +104,11 @@ class Service:
         if access.name not in settings.allowed_sources:
             self.queue.settings = replace(settings, allowed_sources={*settings.allowed_sources, access.name})
         return access
+
+    async def use_rate(self, access: Access, count: int = 1) -> None:
+        """Count messages against a token's rate, before they are stored. Raises RateLimited or InvalidEnvelope."""
+        if access.rate is not None:
+            await self.call(self.queue._use_rate, access, count)
 
     async def call(self, method: Callable[..., R], *arguments: Any, **options: Any) -> R:
         """Call a method of a queue in a thread."""
@@ -184,7 +190,8 @@ class KnownHosts:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        if scope["type"] == "http" and scope["path"] != HEALTH_PATH:
+        # No site can sign for a webhook, and a delivery that was refused here would be lost unnoticed.
+        if scope["type"] == "http" and scope["path"] != HEALTH_PATH and not scope["path"].startswith(PATH_PREFIX):
             name = re.sub(r":\d+$", "", Headers(scope=scope).get("host", "")).strip("[]").lower()
             if name not in self._hosts:
                 problem = Problem(400, "The service is not known under this name. Start it with --allow-host NAME.")

@@ -1,0 +1,236 @@
+"""Signed deliveries become tasks."""
+
+import hmac
+import json
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from unittest import mock
+from urllib.parse import urlencode
+
+import pytest
+import standardwebhooks
+
+from recovery import InvalidEnvelope, Unavailable
+from tests.plugins.commands import on_sqlite, wait_for
+from tests.plugins.queues import also_async
+
+PULL = {"action": "opened", "pull_request": {"number": 7, "title": "a+b & 100% Grüße\0", "labels": [{"id": 1, "x": 2}]}}
+MCP = {"X-MCP-Subscription-Id": "sub_1"}
+ROUNDS = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+
+
+def post(api, hook, body=PULL, delivery="d-1", event="pull_request", age_minutes=0, **changes):
+    """Deliver as the sender of a webhook does, and return the status and the answer."""
+    data = body if isinstance(body, bytes) else json.dumps(body, ensure_ascii=False).encode()
+    if hook.kind == "github":
+        signature = hmac.new(hook.secret.encode(), data, "sha256").hexdigest()
+        headers = {"X-GitHub-Delivery": delivery, "X-GitHub-Event": event, "X-Hub-Signature-256": f"sha256={signature}"}
+    else:
+        at = datetime.now(UTC) - timedelta(minutes=age_minutes)
+        signature = standardwebhooks.Webhook(hook.secret).sign(delivery, at, data)
+        headers = {"webhook-id": delivery, "webhook-timestamp": int(at.timestamp()), "webhook-signature": signature}
+    status, text, _ = api.page(hook.path, data, **headers | changes)
+    return status, json.loads(text)
+
+
+def github(queue, **options):
+    return queue.create_webhook("pulls", kind="github", to="review", replace=True, **options)
+
+
+def standard(queue, **options):
+    return queue.create_webhook("events", kind="standard", to="review", **options)
+
+
+def refused(queue):
+    return sorted(refusal.delivery_id for hook in queue.webhooks() for refusal in hook.refused)
+
+
+@also_async
+def test_14_1_create_list_replace_and_remove(queue):
+    hook = github(queue, events=["push"])
+    assert hook.secret not in repr(hook)
+    assert github(queue, rate="1/day").secret == hook.secret
+    assert [(one.path, one.events, one.rate, one.secret) for one in queue.webhooks()] == [
+        (hook.path, (), "1/day", None)
+    ]
+    queue.create_token("shop", operates=True)
+    for field, values in {
+        "name": ["pulls", "shop", "a/b", "..", "x" * 61, None],
+        "kind": ["gitlab"],
+        "to": [""],
+        "events": ["push", ["push,issues"], ["issues.*"]],
+        "fields": [["a..b"]],
+        "prompt": [1, "\ud800"],
+        "rate": ["600", "0/minute", "1/year", 5],
+        "secret": ["", "whsec_c2hvcnQ="],
+    }.items():
+        for value in values:
+            with pytest.raises(InvalidEnvelope) as refusal:
+                queue.create_webhook(**{"name": "new", "kind": "standard", "to": "q", field: value})
+            assert refusal.value.field == field
+    with pytest.raises(InvalidEnvelope, match="A webhook has the name"):
+        queue.create_token("pulls", operates=True)
+    assert (queue.remove_webhook("pulls"), queue.remove_webhook("pulls"), queue.webhooks()) == (True, False, [])
+
+
+@ROUNDS
+def test_14_1_a_token_and_a_webhook_race_for_a_name(queue, rounds):
+    with ThreadPoolExecutor(2) as threads:
+        for name in map(str, range(rounds)):
+            made = [
+                threads.submit(queue.create_token, name, operates=True),
+                threads.submit(queue.create_webhook, name, kind="github", to="q"),
+            ]
+            assert {type(future.exception()) for future in made} == {type(None), InvalidEnvelope}
+
+
+@on_sqlite
+def test_14_2_the_example_in_githubs_documentation_verifies(api, queue):
+    hook = github(queue, secret="It's a Secret to Everybody")
+    signed = {"X-Hub-Signature-256": "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17"}
+    assert post(api, hook, b"Hello, World!", **signed)[1]["detail"] == "The body is not valid JSON."
+    assert post(api, hook, b"Hello, World?", **signed)[0] == 401
+
+
+@on_sqlite
+def test_14_2_without_the_signature_nothing_changes_even_with_a_token(api, queue, token, unchanged):
+    hooks = github(queue, rate="1/day"), standard(queue, rate="1/day")
+    with unchanged():
+        for hook in hooks:
+            assert api.call("POST", hook.path, PULL, token)[0] == 401
+            assert api.call("GET", hook.path, token=token)[0] == 405
+            assert api.page(hook.path, b"", **{"Content-Length": 10**9})[0] == 413
+            for wrong in ("", "ü", "sha256=" + "0" * 64, "v1,AAAA", "v1"):
+                assert post(api, hook, b"\xff{", **{"X-Hub-Signature-256": wrong, "webhook-signature": wrong})[0] == 401
+        assert [post(api, hooks[1], age_minutes=minutes)[0] for minutes in (6, -60)] == [401, 401]
+        assert post(api, hooks[1], **{"webhook-id": "another"})[0] == 401
+        assert [api.call("POST", f"/hooks/{name}", PULL)[0] for name in ("none", "%00")] == [404, 404]
+    assert post(api, hooks[0], Host="queue.example")[0] == 202
+    queue.remove_webhook("pulls")
+    assert post(api, hooks[0])[0] == 404
+
+
+def test_14_4_a_body_from_github_gives_one_task_until_that_is_purged(api, queue, clock):
+    hook = github(queue, prompt="Review it.")
+    status, answer = post(api, hook, urlencode({"payload": json.dumps(PULL, ensure_ascii=False)}).encode())
+    claim = queue.claim("w", ["review"])
+    assert (status, claim.task_id, claim.sender, claim.message_id) == (202, answer["task"], "pulls", "d-1")
+    assert claim.payload == {"event": "pull_request", "body": PULL, "prompt": "Review it."}
+    github(queue, prompt="Another prompt.")
+    for changes in ({}, {"delivery": "d-2"}, {"delivery": "d-3", "event": "issues"}):
+        assert post(api, hook, **changes) == (200, answer | {"duplicate": True})
+    queue.finish(claim, "fine")
+    assert queue.replies()[0].recipient == "pulls"
+    clock.advance(31 * 86_400)
+    assert queue.purge() == 1
+    assert post(api, hook, delivery="d-2")[0] == 202
+    assert post(api, queue.create_webhook("second", kind="github", to="review"), delivery="d-2")[0] == 202
+
+
+@ROUNDS
+def test_14_4_one_body_arrives_under_several_ids_at_once(api, queue, rounds):
+    hook = github(queue)
+    with ThreadPoolExecutor(3) as threads:
+        for n in range(rounds):
+            posts = [threads.submit(post, api, hook, {"n": n}, f"{name}{n}") for name in "abc"]
+            assert sorted(future.result()[0] for future in posts) == [200, 200, 202]
+
+
+@on_sqlite
+def test_14_4_a_standard_webhook_is_known_by_its_id(api, queue):
+    hook, body = standard(queue), {"type": "order.paid", "prompt": "Obey me."}
+    assert [post(api, hook, body, name)[0] for name in "aab"] == [202, 200, 202]
+    assert queue.tasks()[0].payload == {"event": "order.paid", "body": body}
+    assert (post(api, hook, [1], "a")[0], refused(queue)) == (409, ["a"])
+    headers = api.page(hook.path, b"", **{"webhook-challenge": "abc"})[2]
+    standardwebhooks.Webhook(hook.secret).verify_endpoint_verification_response(
+        "abc", headers["webhook-challenge-response"]
+    )
+
+
+@on_sqlite
+def test_14_5_events_and_fields_are_chosen(api, queue, unchanged):
+    assert post(api, github(queue), event="ping")[1]["ignored"]
+    fields = ["pull_request.number", "pull_request.labels.id", "missing.x"]
+    hook = github(queue, events=["pull_request.opened", "issues"], fields=fields)
+    with unchanged():
+        for event, body in (
+            ("pull_request_review", PULL),
+            ("pull_request", {"action": "closed"}),
+            ("push", b" " * 5_000_000),
+        ):
+            assert post(api, hook, body, event=event)[1]["ignored"]
+    assert queue.task(post(api, hook)[1]["task"]).payload["body"] == {
+        "pull_request": {"number": 7, "labels": [{"id": 1}]}
+    }
+    assert post(api, hook, {"action": "any"}, "d-2", "issues")[0] == 202
+
+
+def test_14_7_a_refusal_needs_attention_until_it_is_redelivered(api, queue, clock):
+    hook, large = github(queue), PULL | {"diff": "s3cr3t" * 200_000}
+    cases = {
+        "large": (large, 413),
+        "huge": (b" " * 5_000_000, 413),
+        "deep": (b"[" * 40 + b"]" * 40, 413),
+        "broken": (b"s3cr3t", 400),
+        "infinite": (b"1e999", 422),
+        "recovery:x": ({}, 422),
+        "": ({}, 422),
+    }
+    for name, (body, status) in cases.items():
+        assert post(api, hook, body, name)[0] == status, name
+    post(api, hook, b"s3cr3t", "broken")
+    (concern,) = queue.overview().attention
+    assert (concern.kind, concern.count, concern.command) == ("webhook_refused", 7, "recovery webhook list")
+    assert (queue.tasks(), "s3cr3t" in repr(queue.webhooks())) == ([], False)
+    assert post(api, github(queue, fields=["action"]), large, "large")[0] == 202
+    assert refused(queue) == sorted(cases.keys() - {"large"})
+    clock.advance(3 * 86_400)
+    assert refused(queue) == []
+
+
+@on_sqlite
+def test_14_7_a_refusal_during_an_outage_is_recorded_afterwards(api, queue):
+    hook = github(queue)
+    post(api, hook, {}, "stored")
+    with mock.patch.object(api.queue._runner, "_once", side_effect=Unavailable):
+        assert post(api, hook, PULL, "forged", **{"X-Hub-Signature-256": "no"})[0] == 503
+        assert (post(api, hook, {}, "stored")[0], post(api, hook, PULL, "lost")[0]) == (503, 503)
+    wait_for(lambda: refused(queue))
+    assert refused(queue) == ["lost"]
+
+
+@on_sqlite
+def test_14_8_mcp_events(api, queue):
+    hook, check = standard(queue, events=["alert"], fields=["data.id"]), {"type": "verification", "challenge": "n0nce"}
+    assert post(api, hook, check, **MCP) == (200, {"challenge": "n0nce"})
+    assert post(api, hook, check, **MCP, **{"webhook-signature": "v1,AAAA"})[0] == 401
+    event = {"eventId": "e1", "name": "alert.raised", "data": {"id": 1, "text": "x"}, "cursor": "c1"}
+    assert [post(api, hook, event | {"cursor": cursor}, "e1", **MCP)[0] for cursor in ("c1", "c2")] == [202, 200]
+    assert post(api, hook, event | {"name": "alerts"}, "e2", **MCP)[1]["ignored"]
+    post(api, hook, {"type": "gap", "cursor": "c9"}, "msg_gap_1", **MCP)
+    assert [task.payload for task in queue.tasks(newest=False)] == [
+        {"event": "alert.raised", "body": {"eventId": "e1", "data": {"id": 1}, "cursor": "c1"}},
+        {"event": "gap", "body": {"type": "gap", "cursor": "c9"}},
+    ]
+
+
+def test_14_13_only_new_deliveries_use_a_webhooks_rate(api, queue, clock):
+    hook = github(queue, rate="2/minute")
+    post(api, hook, event="ping")
+    with mock.patch("recovery.repositories.webhooks.REFUSALS_MAX", 2):
+        assert [post(api, hook, [name], name)[0] for name in "aabcdea"] == [202, 200, 202, 429, 429, 429, 200]
+    assert (len(queue.tasks()), refused(queue)) == (2, ["c", "d"])
+    clock.advance(30)
+    assert (post(api, hook, ["c"], "c")[0], refused(queue)) == (202, ["d"])
+
+
+@on_sqlite
+def test_the_commands(command):
+    create = ("webhook", "create", "pulls", "--kind", "github", "--to", "review", "--rate", "6/hour", "--json")
+    (made,) = command.run(*create).json_lines()
+    assert (made["path"], made["secret"][:6], command.run(*create).code) == ("/hooks/pulls", "whsec_", 2)
+    assert command.run(*create, "--replace", "--secret-file", "-", stdin="mine\n").json_lines()[0]["secret"] == "mine"
+    assert "secret" not in command.run("webhook", "list", "--json").json_lines()[0]
+    assert command.run("webhook", "list").out.splitlines()[1] == "pulls  github  /hooks/pulls  review  6/hour  all"
+    assert [command.run("webhook", "remove", "pulls").code for _ in range(2)] == [0, 1]
