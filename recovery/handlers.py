@@ -8,18 +8,21 @@ steps: see `recovery.worker.Steps`.
 from __future__ import annotations
 
 import inspect
+import os
 import pkgutil
 import sys
 import sysconfig
+import threading
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import Any, Protocol
 
 from recovery.errors import Misconfigured
+from recovery.model.logs import Log, checked_progress, storable_end
 from recovery.model.messages import Claim, Message
 from recovery.model.validation import checked_delay, safe_text
 from recovery.storage.backends import is_database_error
@@ -34,6 +37,8 @@ __all__ = [
     "Stopped",
     "Suspended",
     "load",
+    "log",
+    "progress",
     "raise_if_interrupted",
     "should_stop",
 ]
@@ -53,6 +58,7 @@ class RunningAttempt(Protocol):
     """What a handler may know of its own attempt."""
 
     claim: Claim
+    log: Log | None
 
     def should_stop(self) -> bool: ...
 
@@ -66,6 +72,8 @@ must_end: Callable[[], bool] | None = None
 """Answers `should_stop` outside of any attempt. The worker of this process sets it."""
 claim: Claim | None
 """The latest claim on the task of the handler that reads this."""
+_log_lock = threading.Lock()
+os.register_at_fork(before=_log_lock.acquire, after_in_parent=_log_lock.release, after_in_child=_log_lock.release)
 
 
 def __getattr__(name: str) -> Claim | None:
@@ -86,6 +94,27 @@ def raise_if_interrupted() -> None:
     attempt = current.get()
     if attempt is not None and attempt.take_interruption():
         raise Stopped
+
+
+def progress(text: str, fraction: float | None = None) -> None:
+    """Say how far the handler is, in place of what it said before. `fraction` is from 0 to 1.
+
+    This only writes to memory: the worker stores it within about two seconds. Outside a worker, it does nothing.
+    """
+    line, fraction = checked_progress(text, fraction)
+    _report(lambda before: replace(before, progress=line, fraction=fraction))
+
+
+def log(text: object, *, end: str = "\n") -> None:
+    """Add a line to the task's output, for `recovery logs`. It is stored like `progress`."""
+    added = f"{text}{end}"
+    _report(lambda before: replace(before, output=storable_end(before.output + added), end=before.end + len(added)))
+
+
+def _report(change: Callable[[Log], Log]) -> None:
+    if (attempt := current.get() or only_attempt) is not None:
+        with _log_lock:
+            attempt.log = change(attempt.log or Log())
 
 
 class Later(Exception):

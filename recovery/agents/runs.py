@@ -26,6 +26,7 @@ from typing import Any, Final
 
 from recovery import handlers
 from recovery.agents import supervisor
+from recovery.agents.output import Relay
 from recovery.agents.worker_faults import sparing_the_task
 from recovery.errors import Fenced, RecoveryError
 from recovery.handlers import Failed, Postponed
@@ -126,13 +127,16 @@ class Runs:
         `look` is called meanwhile, and pauses. Raises Postponed if the program could not be started.
         """
         fence = str(claim.fence)  # Resuming the claim changes it in place.
+        relay = Relay(folder, has_events="session" in json.loads(read_stream(folder / "run.json") or "{}"))
         try:
             (folder / "fence").write_text(fence)
-            self._wait(claim, folder, look)
+            self._wait(claim, folder, look, relay)
         except BaseException:
             if read_stream(folder / "fence") in ("", fence):  # Otherwise a later attempt has taken it over.
                 self._stop(claim, folder)
             raise
+        finally:
+            relay.pass_on()
         self.note(claim, folder, has_ended=True)
         end = read_end(folder)
         if end.get("cannot_start"):
@@ -149,7 +153,7 @@ class Runs:
         if (folder / "claim.json").exists():
             self.note(claim, folder, has_ended=True)
 
-    def _wait(self, claim: Claim, folder: Path, look: Callable[[], None]) -> None:
+    def _wait(self, claim: Claim, folder: Path, look: Callable[[], None], relay: Relay) -> None:
         """Wait until the program has ended. Its supervisor sees that this worker lives, also during an outage."""
         written = None
         while not (folder / "end.json").exists():
@@ -161,6 +165,7 @@ class Runs:
                 supervisor.end_all(str(folder), -1, with_children=False)
                 raise Failed("the program was killed", tail(folder / "errors"))
             handlers.raise_if_interrupted()
+            relay.pass_on()
             look()
 
     def note(self, claim: Claim, folder: Path, *, has_ended: bool) -> None:

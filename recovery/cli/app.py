@@ -39,6 +39,7 @@ GROUPS: Final = {
         "watch": ("status:watch", "Show the status, and keep it up to date."),
         "list": ("tasks:list_tasks", "List tasks, the newest first."),
         "show": ("tasks:show", "Show what happened to a task, and what happens next."),
+        "logs": ("logs:logs", "Print or follow the output of a task."),
         "explain": ("explain:explain", ""),
     },
     "Intervene": {

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Iterator
 from dataclasses import asdict, replace
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 from rich.cells import cell_len
 
-from recovery import Explanation, Queue, Task
+from recovery import Explanation, InvalidEnvelope, Queue, Task, Unauthorized
 from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
@@ -23,15 +24,18 @@ from recovery.cli.options import (
     opened,
 )
 from recovery.cli.questions import described
-from recovery.cli.terminal import clock_time, cut, one_line, table, width, wrapped
+from recovery.cli.terminal import clock_time, cut, one_line, quotation, table, width, wrapped
 from recovery.cli.wait import agent_remarks
 from recovery.model.filters import TaskFilter
 from recovery.model.labels import label, requests_of
+from recovery.model.logs import Log, without_colours
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
-from recovery.model.suggestions import for_this_database
+from recovery.model.suggestions import for_this_database, suggested
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent, cost_usd
 from recovery.queue.selection import found
+
+OUTPUT_LINES: Final = 10
 
 
 @with_filter
@@ -115,18 +119,41 @@ def show(
         retry = latest_retry(queue, explanation.task)
         latest = (retry or explanation).task
         question = described(queue, [latest], url) if latest.is_question and latest.payload else ""
+        log = readable_log(queue, latest)
     # A service does not know by which URL it is called.
     stories = [replace(story, next=for_this_database(story.next)) for story in (explanation, retry) if story]
     if as_json:
-        print(json.dumps(asdict(stories[0]) | ({"latest_retry": asdict(stories[1])} if retry else {})))
+        whole = asdict(stories[0]) | ({"log": asdict(log)} if log else {})
+        print(json.dumps(whole | ({"latest_retry": asdict(stories[1])} if retry else {})))
         return
     print("\n\n".join(wrapped(str(story)) for story in stories))
+    for line in log_lines(log, latest) if log else ():
+        print(line)
     if question:
         print(f"\n{question}")
     for remark in agent_remarks(stories[-1].task):
         print(remark)
     if retry:
         print(f"\nNow: {retry.task.state}, as task {retry.task_id[:ID_CHARACTERS]}.")
+
+
+def readable_log(queue: Queue, task: Task) -> Log | None:
+    """Return the log of a task, unless the token may not read it or the service is too old to have any."""
+    try:
+        return queue.logs(task.task_id)
+    except (InvalidEnvelope, Unauthorized):
+        return None
+
+
+def log_lines(log: Log, task: Task) -> Iterator[str]:
+    """Yield the progress and the last lines of output."""
+    if log.progress_line():
+        yield wrapped(f"  progress  {one_line(log.progress_line())} (at {clock_time(log.at)})")
+    if log.output:
+        lines = list(quotation(without_colours(log.output)))
+        more = f"    the last lines of: {suggested('logs', task.task_id[:ID_CHARACTERS])}"
+        yield "  output" + (more if len(lines) > OUTPUT_LINES else "")
+        yield from lines[-OUTPUT_LINES:]
 
 
 def latest_retry(queue: Queue, task: Task) -> Explanation | None:

@@ -10,6 +10,7 @@ from recovery.http.requests import check_names, claim_of, member, message_of, ow
 from recovery.http.service import check_may_work
 from recovery.http.steps import step_number, waiting_step_of
 from recovery.model.exchange import LOST, Action, Demand, Exchange, Update
+from recovery.model.logs import Log, checked_progress, storable_end
 from recovery.model.messages import Access, WorkerPause
 from recovery.model.validation import BATCH_MAX, NAMES_MAX, checked_int, checked_names, checked_text, safe_text
 from recovery.queue import Queue
@@ -18,6 +19,7 @@ from recovery.repositories.tasks import checked_finish
 from recovery.storage.settings import Settings
 
 UPDATES_MAX: Final = 3 * BATCH_MAX
+LOG_END_MAX: Final = 2**44
 DEMANDS_MAX: Final = 2 * NAMES_MAX
 
 
@@ -66,6 +68,15 @@ def _demand_of(item: dict[str, Any], access: Access) -> Demand:
     return Demand(_queues_of(item.get("queues"), access), checked_int(item.get("limit"), "limit", 1, BATCH_MAX))
 
 
+def _log_of(item: object) -> Log:
+    if not isinstance(item, dict):
+        raise Problem(422, "log must be an object.", "log")
+    check_names(item, Log.__slots__)
+    output = member(item, "output", str, "")
+    end = checked_int(item.get("end", len(output)), "end", len(output), LOG_END_MAX)
+    return Log(*checked_progress(item.get("progress"), item.get("fraction")), storable_end(output), end)
+
+
 def _update_of(item: dict[str, Any], access: Access, settings: Settings) -> Update:
     check_names(item, Update.__slots__)
     claim, result = checked_finish(claim_of(item.get("claim"), access), item.get("result"), settings.json_bytes_max)
@@ -83,5 +94,6 @@ def _update_of(item: dict[str, Any], access: Access, settings: Settings) -> Upda
         delay=item.get("delay"),
         isolate=member(item, "isolate", bool, default=False),
         step=waiting_step_of(item.get("step"), claim, access, settings) if item["action"] == Action.SUSPEND else None,
+        log=_log_of(item["log"]) if "log" in item else None,
         failed_step=step_number(item, "failed_step") if "failed_step" in item else None,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from recovery.http import continuations, interventions, questions, steps
+from recovery.http import continuations, interventions, logs, questions, steps
 from recovery.http.describing import (
     BOOLEAN,
     INTEGER,
@@ -27,6 +27,7 @@ from recovery.http.describing import (
 from recovery.http.requests import WAIT_SECONDS_MAX
 from recovery.model.exchange import Action, Exchanged
 from recovery.model.filters import CRITERIA
+from recovery.model.logs import Log
 from recovery.model.messages import Access, Claim, QueueStatus, Task
 from recovery.model.states import TASK_STATES
 from recovery.model.steps import StepItem
@@ -38,6 +39,7 @@ ENDPOINTS: Final = (
     *interventions.ENDPOINTS,
     *questions.ENDPOINTS,
     *steps.ENDPOINTS,
+    *logs.ENDPOINTS,
     *continuations.ENDPOINTS,
 )
 """The routes that are declared in modules of their own."""
@@ -133,6 +135,7 @@ def exchange_schemas() -> dict[str, Any]:
     options = {name: schema for action in Action if action in USES for name, schema in USES[action][1].items()}
     options["step"] = ref("Step") | {"description": "With `suspend`: what the task waits for."}
     options["failed_step"] = INTEGER | {"description": "With `fail`: the step whose failed call a retry repeats."}
+    options["log"] = ref("Log") | {"description": "New output. Here, `end` counts the characters of this attempt."}
     options["isolate"] = BOOLEAN | {"description": "true: its process has died, so it must run alone next time."}
     exchange = {
         "worker": KEY,
@@ -145,6 +148,7 @@ def exchange_schemas() -> dict[str, Any]:
         "Update": fields({"claim": ref("UsedClaim"), "action": {"enum": list(map(str, Action))}}, options),
         "Step": steps.WAITING_STEP,
         "StepItem": schema_of(StepItem),
+        "Log": fields({}, schema_of(Log)["properties"]),
         "Demand": fields({"queues": names | {"minItems": 1}, "limit": INTEGER | {"minimum": 1, "maximum": BATCH_MAX}}),
         "Exchange": fields({}, exchange),
         "Exchanged": fields(schema_of(Exchanged)["properties"] | {"claims": list_of("Claim")}),

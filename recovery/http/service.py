@@ -30,6 +30,7 @@ from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import owner_prefix
 from recovery.model.canonical import task_id
 from recovery.model.labels import requests_of
+from recovery.model.logs import Log
 from recovery.model.messages import Access, AuthContext, Task
 from recovery.model.states import ASKED, TASK_ENDED
 from recovery.model.validation import is_text_key
@@ -166,6 +167,11 @@ class Service:
             step if step.target == access.name else replace(step, question=None, answer=None) for step in story.steps
         )
         return replace(story, steps=tuple(steps))
+
+    async def logs(self, task: Task, access: Access) -> Log | None:
+        """Return the log of a task, if it has one and the principal may read its payload."""
+        part = visible_part(task, access)
+        return None if part is None or part.payload is None else await self.call(self.queue.logs, task.task_id)
 
     async def questions(self, access: Access, to: str | None = None) -> list[Task]:
         """Return the open questions to a principal or, for an operator, to anybody."""

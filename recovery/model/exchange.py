@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
+from recovery.model.logs import Log
 from recovery.model.messages import Claim
 from recovery.model.steps import NewStep
 
@@ -45,6 +46,8 @@ class Update:
     isolate: bool = False
     step: NewStep | None = None
     failed_step: int | None = None
+    log: Log | None = None
+    """What this attempt has reported. Its `end` counts from the start of the attempt."""
 
 
 @dataclass(slots=True)

@@ -72,6 +72,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
     forget_worker = awaited(Methods.forget_worker)
     workers = awaited(Methods.workers)
     queues = awaited(Methods.queues)
+    logs = awaited(Methods.logs)
     explain = awaited(Methods.explain)
     create_token = awaited(Methods.create_token)
     access = awaited(Methods.access)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import fields
+from dataclasses import asdict, fields
 from typing import Any
 
 from recovery.model.exchange import Update
@@ -47,6 +47,8 @@ def update_body(update: Update) -> dict[str, Any]:
     }
     if update.step is not None:
         body["step"] = _step_body(update.step)
+    if update.log is not None:
+        body["log"] = asdict(update.log)
     then = [following_body(message) for message in update.then]
     return body | {"claim": claim_body(update.claim), "result": json.loads(update.result), "then": then}
 

@@ -26,6 +26,7 @@ from recovery.errors import (
 )
 from recovery.model.exchange import Exchange, Exchanged
 from recovery.model.filters import TaskFilter
+from recovery.model.logs import Log
 from recovery.model.messages import (
     DEFAULT_QUEUES,
     Ack,
@@ -323,6 +324,13 @@ class RemoteQueue(Queue):
             raise NotFound(task_id)
         answer = self._call("GET", f"/explanations/{in_path(task_id)}", task_id=task_id)
         return from_json(Explanation, answer)
+
+    def logs(self, task_id: str) -> Log | None:
+        try:
+            answer = self._call("GET", f"/logs/{_checked_task_id(task_id)}")
+        except NotFound:
+            return None
+        return None if answer is None else from_json(Log, answer)
 
     def queues(self, *, with_ended: bool = True) -> list[QueueStatus]:
         answer = self._call("GET", f"/queues?ended={str(with_ended).lower()}")

@@ -11,6 +11,7 @@ from recovery.model.messages import Claim
 from recovery.model.steps import NewStep
 from recovery.model.validation import checked_text
 from recovery.repositories.keys import KeyRepository, keys_of
+from recovery.repositories.logs import LogRepository
 from recovery.repositories.steps import StepRefused, StepRepository
 
 DRAIN_AFTER_SECONDS: Final = 10.0
@@ -52,12 +53,14 @@ class ExchangeRepository(StepRepository):
         lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
         skipped = [update.claim.task_id for update in updates if update.claim.task_id not in rows]
         unlocked = self.stored_batch(skipped) if skipped else {}
-        answers, renewed, finished = [], [], []
+        answers, renewed, finished, logs = [], [], [], []
         for update in updates:
             claim = update.claim
             row: Any = rows.get(claim.task_id)
             if self.refusal(row, claim) is not None:
                 row = self._resume_or_answer(row or unlocked.get(claim.task_id), update, is_locked=row is not None)
+            if update.log is not None and not isinstance(row, Updated):
+                logs.append((row, update.log))
             if isinstance(row, Updated):
                 answers.append(row)
             elif update.action is Action.FINISH:
@@ -72,6 +75,8 @@ class ExchangeRepository(StepRepository):
                 answers.append(self._suspend(row, update.step))
             else:
                 answers.append(Updated(self._end_attempt(row, update), row.fence))
+        if logs:
+            LogRepository(self.connection, self.settings).add(logs)
         self.update(self.table, renewed, lease_until=lease_until)
         self._end(states.DONE, finished)
         return tuple(answers)

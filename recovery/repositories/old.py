@@ -62,7 +62,13 @@ class OldRepository(TaskRepository):
             outbox = self.tables.outbox
             fences = sa.select(sa.func.max(outbox.c.fence)).where(is_among(outbox.c.number, "numbers", is_one=is_one))
             self.raise_first_fence(max(self.execute(fences, **numbers).scalar() or 0, *(row.fence for row in rows)))
-            details = (self.tables.journal, self.tables.checkpoints, self.tables.webhook_digests, self.tables.steps)
+            details = (
+                self.tables.journal,
+                self.tables.checkpoints,
+                self.tables.webhook_digests,
+                self.tables.steps,
+                self.tables.logs,
+            )
             for table in (*details, outbox, self.tables.tasks, self.tables.inbox):
                 self.execute(_delete(table, is_one=is_one), **numbers)
         return len(rows)

@@ -18,7 +18,7 @@ from recovery.model import states
 from recovery.storage import service_tables
 from recovery.storage.columns import Key, Number, Seconds
 
-VERSION: Final = "0010"
+VERSION: Final = "0011"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 PREFIX: Final = re.compile(r"((?!sqlite_)[a-z][a-z0-9_]{0,23})?\Z")
@@ -40,6 +40,7 @@ class Tables:
         self.checkpoints = _checkpoints(metadata, prefix)
         self.steps = _steps(metadata, prefix)
         self.task_keys = _task_keys(metadata, prefix)
+        self.logs = _logs(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
         self.schedules = _schedules(metadata, prefix)
         self.tokens = service_tables.tokens(metadata, prefix)
@@ -248,6 +249,25 @@ def _task_keys(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("queue", Key, nullable=False),
         sa.Column("key", Key, nullable=False),
         sa.Column("holder", sa.BigInteger),
+    )
+
+
+def _logs(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The progress and the last output of tasks. `characters` counts all output, including what is gone.
+
+    `attempt_characters` counts that of the attempt whose first claim had `fence`.
+    """
+    return sa.Table(
+        f"{prefix}task_logs",
+        metadata,
+        sa.Column("number", Number, primary_key=True, autoincrement=False),
+        sa.Column("fence", sa.BigInteger, nullable=False),
+        sa.Column("progress", sa.Text),
+        sa.Column("fraction", sa.Double),
+        sa.Column("output", sa.Text, nullable=False),
+        sa.Column("characters", sa.BigInteger, nullable=False),
+        sa.Column("attempt_characters", sa.BigInteger, nullable=False),
+        sa.Column("reported_at", Seconds, nullable=False),
     )
 
 

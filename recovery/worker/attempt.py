@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final, Literal
 
 from recovery.model.exchange import Update
+from recovery.model.logs import Log
 from recovery.model.messages import Claim
 
 if TYPE_CHECKING:
@@ -92,6 +93,9 @@ class Attempt:
     ending: Ending | None = None
     ended_at: float | None = None
     ledger_offset = -1
+    log: Log | None = None
+    """What the handler has reported. Each report replaces the object."""
+    stored_log: Log | None = None
     new_replay: Callable[[Attempt], Replay]
     replay: Replay | None = None
     """Its steps, once the handler has asked for them."""
@@ -99,7 +103,7 @@ class Attempt:
     def __init__(self, claim: Claim, slots: Slots, now: float, is_stopping: Callable[[], bool]) -> None:
         self.claim = self.handlers_claim = claim
         self.slots = slots
-        self.began_at = self.renewed_at = now
+        self.began_at = self.renewed_at = self.log_sent_at = now
         self._is_stopping = is_stopping
 
     def should_stop(self) -> bool:
@@ -112,6 +116,10 @@ class Attempt:
             return False
         self.was_interrupted = True
         return True
+
+    def news_in(self, log: Log) -> Log:
+        """Return a log without the output that is stored already."""
+        return log if self.stored_log is None else replace(log, output=log.after(self.stored_log.end))
 
     def renew(self, fence: int, lease_until: float, now: float) -> None:
         """Take over a renewed or resumed claim."""

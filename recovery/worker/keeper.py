@@ -11,17 +11,23 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from recovery.errors import Misconfigured, RecoveryError, Unauthorized
 from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Update
+from recovery.model.logs import Log
 from recovery.worker.attempt import LOOK_SECONDS, STUCK_SECONDS, Attempt, Interruption
 from recovery.worker.loop import logger
 from recovery.worker.runner import Runner
 
 if TYPE_CHECKING:
     from recovery.worker.worker import Worker
+
+LOG_SECONDS: Final = 2.0
+"""How often an attempt with new output or progress is renewed."""
+LOG_CHARACTERS_MAX: Final = 64_000
+"""When the output in a renewal reaches this size, the rest waits for the next: a proxy must not refuse a renewal."""
 
 
 class Keeper:
@@ -85,6 +91,8 @@ class Keeper:
                 # The others come along, but not at each try of a row that is locked.
                 recent = max(now - self._lease_seconds / 12, renew_before)
                 self._renew_together([attempt for attempt in attempts if attempt.renewed_at <= recent], now)
+            elif logs := _due_logs(attempts, now):
+                self._renew_together(list(logs), now)
             if attempts:
                 worker.note()
         except RecoveryError as error:
@@ -100,7 +108,9 @@ class Keeper:
             older.needs_renewal = False
             self._interrupt(older, Interruption("lost", "this worker has since claimed the task again"))
         attempts = list(newest.values())
-        updates = [Update(attempt.claim, Action.RENEW) for attempt in attempts]
+        logs = _due_logs(attempts, now)
+        news = {attempt: attempt.news_in(log) for attempt, log in logs.items()}
+        updates = [Update(attempt.claim, Action.RENEW, log=news.get(attempt)) for attempt in attempts]
         answers = self._worker.queue._exchange(Exchange(self._worker.owner, updates)).updated
         self._worker.heard()
         for attempt, answer in zip(attempts, answers, strict=True):
@@ -108,6 +118,8 @@ class Keeper:
             if answer.state == LOST:
                 self._interrupt(attempt, Interruption("lost", answer.reason or ""))
             elif answer.lease_until is not None:
+                if attempt in logs:
+                    attempt.stored_log, attempt.log_sent_at = logs[attempt], now
                 was_resumed = answer.fence != attempt.claim.fence
                 attempt.renew(answer.fence, answer.lease_until, now)
                 if was_resumed:
@@ -170,6 +182,18 @@ class Keeper:
                 faulthandler.cancel_dump_traceback_later()
             else:
                 faulthandler.dump_traceback_later(min(alarm_at - now, 1e9) + 2 * STUCK_SECONDS, exit=True, file=2)
+
+
+def _due_logs(attempts: Sequence[Attempt], now: float) -> dict[Attempt, Log]:
+    """Return the logs to store with the next renewal, those first that have waited longest."""
+    changed = [attempt for attempt in attempts if attempt.log != attempt.stored_log and attempt.ending is None]
+    logs, characters = {}, 0
+    for attempt in sorted(changed, key=lambda each: each.log_sent_at):
+        if (log := attempt.log) is None or now - attempt.log_sent_at < LOG_SECONDS or characters > LOG_CHARACTERS_MAX:
+            break
+        logs[attempt] = log
+        characters += len(attempt.news_in(log).output) + len(log.progress or "")
+    return logs
 
 
 def _timeout_at(attempt: Attempt) -> float:

@@ -232,6 +232,9 @@ class Scheduler:
             if attempt not in self._being_stored and attempt.claim.task_id not in task_ids:
                 ending.update.claim = attempt.claim
                 characters += len(ending.update.result)
+                if attempt.log is not None:
+                    ending.update.log = attempt.news_in(attempt.log)
+                    characters += len(ending.update.log.output)
                 task_ids.add(attempt.claim.task_id)
                 batch.append(attempt)
         return batch

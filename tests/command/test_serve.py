@@ -76,6 +76,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("post", "/v1/tasks/{task}/continue"): ({"payload": {}}, hidden),
         ("get", "/v1/questions"): (None, nothing),
         ("post", "/v1/tasks/{task}/answer"): ({"answer": "yes"}, hidden),
+        ("get", "/v1/logs/{task}"): (None, hidden),
         ("get", "/v1/queues"): (None, 200),  # It works on the same queue.
         ("post", "/v1/queues/{queue}/claim"): ({}, 403),
         ("get", "/v1/queues/{queue}/claimable"): (None, 403),

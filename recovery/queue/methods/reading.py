@@ -7,6 +7,7 @@ from datetime import datetime
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.filters import CRITERIA, TaskFilter
+from recovery.model.logs import Log
 from recovery.model.messages import DEFAULT_QUEUES, QueueStatus, Task, WorkerStatus
 from recovery.model.overview import Overview
 from recovery.model.validation import checked_int
@@ -15,6 +16,7 @@ from recovery.operations.doctor import Finding, examine
 from recovery.operations.explain import Counts, Explanation, count, explain
 from recovery.operations.listing import PAGE_MAX, list_queues, list_tasks
 from recovery.queue.methods.base import MethodsBase
+from recovery.repositories.logs import LogRepository
 
 
 class Reading(MethodsBase):
@@ -80,6 +82,10 @@ class Reading(MethodsBase):
         one task matches.
         """
         return self._runner.read(lambda connection: explain(connection, self.settings, task_id))
+
+    def logs(self, task_id: str) -> Log | None:
+        """Return the progress and the last output of a task, or None if it is unknown or has reported nothing."""
+        return self._runner.read(lambda connection: LogRepository(connection, self.settings).find(task_id))
 
     def overview(self, *, sender: str | None = None) -> Overview:
         """Return what needs attention, the open tasks of each queue, and the workers that are alive.

@@ -1,0 +1,97 @@
+"""`recovery logs`."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from dataclasses import asdict, replace
+from typing import Annotated, Final
+
+import typer
+
+from recovery import Queue
+from recovery.cli.options import AsJson, TablePrefix, TaskId, UrlOrService, explained, opened, when_there
+from recovery.cli.tasks import latest_retry
+from recovery.cli.terminal import harmless, one_line
+from recovery.model.logs import Log, without_colours
+from recovery.model.states import DONE, RUNNING, TASK_ENDED
+
+LOOK_SECONDS: Final = 0.5
+
+
+def logs(
+    *,
+    task_id: TaskId,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new output until the task has ended.")] = False,
+    url: UrlOrService,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Print the last output of a task, or of its latest retry. Its progress goes to standard error.
+
+    TASK is the id of a task, its first 8 or more characters, or its message id. With --follow, the exit code is 1 if
+    the task was not done.
+    """
+    with opened(Queue, url, table_prefix) as queue:
+        story = explained(queue, task_id)
+        story = latest_retry(queue, story.task) or story
+        printer = Printer(as_json=as_json)
+        if follow:
+            raise typer.Exit(follow_to_end(queue, story.task_id, printer))
+        if (log := queue.logs(story.task_id)) is None:
+            printer.remark(f"The task is {story.task.state}, and has reported no output or progress.")
+        else:
+            printer.print_news(log)
+            printer.end_line()
+
+
+class Printer:
+    """Prints each part of a log once."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json, self._last, self._is_in_line = as_json, Log(), False
+
+    def print_news(self, log: Log) -> None:
+        """Print what has changed since the last call."""
+        last, self._last = self._last, log
+        output = log.after(last.end)
+        if self._as_json:
+            if log != last:
+                print(json.dumps(asdict(replace(log, output=output))), flush=True)
+            return
+        if log.end - last.end > len(output):
+            self.remark("(Earlier output was not kept.)")
+        if output:
+            print(harmless(without_colours(output)), end="", flush=True)
+            self._is_in_line = not output.endswith(("\n", "\r"))
+        if log.progress_line() not in ("", last.progress_line()):
+            self.remark(f"Progress: {log.progress_line()}")
+
+    def remark(self, text: str) -> None:
+        """Print a line of our own."""
+        self.end_line()
+        print(one_line(text), file=sys.stderr, flush=True)
+
+    def end_line(self) -> None:
+        """End the output's last line on a terminal."""
+        if self._is_in_line and sys.stdout.isatty():
+            print(flush=True)
+        self._is_in_line = False
+
+
+def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
+    """Print output as it comes, and what the task waits for whenever it does not run. Return the exit code."""
+    state = RUNNING
+    while True:
+        # In this order: the last output is stored together with the end.
+        story, log = when_there(lambda: (queue.explain(task_id), queue.logs(task_id)))
+        if log is not None:
+            printer.print_news(log)
+        if story.task.state in TASK_ENDED:
+            printer.remark(f"Ended: {story.ending}")
+            return int(story.task.state != DONE)
+        if story.task.state not in (state, RUNNING):
+            printer.remark(f"Waiting: {story.next}")
+        state = story.task.state
+        time.sleep(LOOK_SECONDS if state == RUNNING else 4 * LOOK_SECONDS)

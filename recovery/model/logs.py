@@ -1,0 +1,56 @@
+"""What a task reports while it runs: its progress, and the end of its output."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.validation import safe_text
+
+OUTPUT_CHARACTERS_MAX: Final = 16_000
+PROGRESS_BYTES_MAX: Final = 300
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """A task's latest progress and the last 16,000 characters of its output, as stored at the time `at`.
+
+    `fraction` is from 0 to 1. `end` counts all characters that were reported, including those that are gone.
+    """
+
+    progress: str | None = field(default=None, repr=False)
+    fraction: float | None = None
+    output: str = field(default="", repr=False)
+    end: int = 0
+    at: float = 0.0
+
+    def after(self, end: int) -> str:
+        """Return the output that is new since an earlier `end`, as far as it is kept."""
+        return self.output[max(0, len(self.output) - (self.end - end)) :]
+
+    def progress_line(self) -> str:
+        """Return the progress as people read it, such as `40% Copying`, or an empty text."""
+        percent = "" if self.fraction is None else f"{self.fraction:.0%}"
+        return f"{percent} {self.progress or ''}".strip()
+
+
+def storable_end(output: str) -> str:
+    """Return the end of some output, with a replacement for each character that a database cannot store."""
+    return output[-OUTPUT_CHARACTERS_MAX:].replace("\0", "\ufffd").encode(errors="replace").decode()
+
+
+def checked_progress(text: object, fraction: object) -> tuple[str | None, float | None]:
+    """Return a progress that can be stored. A long text is cut. Raises InvalidEnvelope for a wrong fraction."""
+    line = None if text is None else safe_text(text, PROGRESS_BYTES_MAX)
+    if fraction is None:
+        return line, None
+    if not isinstance(fraction, int | float) or not 0 <= fraction <= 1:
+        raise InvalidEnvelope("fraction must be a number from 0 to 1, such as done / total.", field="fraction", limit=1)
+    return line, float(fraction)
+
+
+def without_colours(output: str) -> str:
+    """Return output without the codes for colours, and with a line of its own for each state of a progress bar."""
+    return re.sub(r"\r+\n?", "\n", re.sub(r"\x1b\[[0-9;]*[mK]", "", output))
