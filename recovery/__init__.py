@@ -24,6 +24,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
+from recovery.model.logs import Log
 from recovery.model.messages import (
     SENDER,
     Access,
@@ -51,6 +52,7 @@ from recovery.model.webhooks import RefusedDelivery, Webhook
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import Counts, Explanation
 from recovery.operations.maintenance import restore
+from recovery.operations.step_status import StepStatus
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, AsyncReceiver
 from recovery.queue.receiver import Receiver
@@ -93,6 +95,7 @@ __all__ = [
     "InboxRepository",
     "InvalidEnvelope",
     "JournalRepository",
+    "Log",
     "ManualClock",
     "Message",
     "Misconfigured",
@@ -117,6 +120,7 @@ __all__ = [
     "Settlement",
     "Skip",
     "StatementFailed",
+    "StepStatus",
     "Task",
     "TaskRepository",
     "Transition",
