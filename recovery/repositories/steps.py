@@ -40,7 +40,7 @@ class StepRepository(TaskRepository):
 
     def items(self, number: int, step: int | None = None) -> list[StepItem]:
         """Return all steps of a task in order, without their large values; or one step, whole."""
-        rows = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
+        rows: Any = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
         return [StepItem(*row) for row in rows]
 
     def add_once(self, claim: Claim, step: NewStep) -> None:
