@@ -112,6 +112,27 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
     assert not found
 
 
+@pytest.mark.parametrize("analysed", ["when empty", "when full"])
+def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, analysed):
+    """Neither its blocked tasks nor those that have ended, even if the whole table has one key."""
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    if analysed == "when empty":
+        analyse(engine)
+    queue.receive(envelope("holder", key="k"), AUTH)
+    fill(engine)
+    run_script(
+        database_url,
+        "UPDATE tasks SET key = 'k', lease_until = NULL, ended_at = CASE WHEN number < 1005000 THEN 1 END,"
+        " state = CASE WHEN number < 1005000 THEN 'done' ELSE 'blocked' END WHERE number > 1;",
+    )
+    if analysed == "when full":
+        analyse(engine)
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+        queue.receive(envelope("skipped", key="k", if_open="skip"), AUTH)
+        queue.finish(queue.claim("w"), 1)
+    assert (bool(found), queue.task("task 1005000").state) == (False, "pending")
+
+
 def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url, clock):
     """Neither tasks that are done, nor replies that were delivered or that nobody collects."""
     fill(engine)
@@ -123,13 +144,9 @@ def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url,
     )
     queue = Queue(engine, **SETTINGS, clock=clock)
     queue.receive(envelope("late", deadline=1), AUTH)
-    steps = []
     if backend == "postgresql":
         analyse(engine)
-    else:
-        with engine.connect() as connection:
-            connection.connection.driver_connection.set_progress_handler(lambda: steps.append(1), ROWS // 3)
-    with rows_read(engine) if backend == "postgresql" else contextlib.nullcontext(steps) as found:
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
         assert [concern.kind for concern in queue.overview().attention] == ["expired"]
     assert not found
 
@@ -164,3 +181,12 @@ def full_scans(engine):
         for statement, parameters in statements.items():
             plan = connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {statement}", parameters)
             found.update(re.findall(r"SCAN (?:inbox|tasks|outbox|journal)\b.*", "\n".join(row.detail for row in plan)))
+
+
+@contextlib.contextmanager
+def long_statements(engine):
+    """Collect an item whenever a statement of SQLite has taken thousands of steps."""
+    steps = []
+    with engine.connect() as connection:
+        connection.connection.driver_connection.set_progress_handler(lambda: steps.append(1), ROWS // 3)
+    yield steps

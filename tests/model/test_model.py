@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from recovery import Envelope, Fenced, PayloadCollision
+from recovery import Envelope, Fenced, PayloadCollision, WrongState
 from tests.model.model import BACKOFF_SECONDS, DELIVERY_ATTEMPTS, LEASE_SECONDS, MAX_HOPS, Model
 from tests.plugins.queues import AUTH
 
@@ -208,7 +208,7 @@ def answer_of(method, *args, **kwargs):
     """What a call returned, or the class of the refusal that it raised."""
     try:
         return method(*args, **kwargs)
-    except (Fenced, PayloadCollision) as refusal:
+    except (Fenced, PayloadCollision, WrongState) as refusal:
         return type(refusal)
 
 
