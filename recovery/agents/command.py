@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from recovery.agents.program_steps import FAILED_FOR_GOOD, ProgramSteps, prepare_steps
-from recovery.agents.runs import Runs, read_end, read_stream, tail
+from recovery.agents.runs import Runs, read_end, tail
 from recovery.agents.worker_faults import check_program, sparing_the_task
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.handlers import Failed
@@ -18,6 +18,7 @@ from recovery.model.canonical import canonical_json
 from recovery.model.messages import Claim
 from recovery.model.validation import JSON_BYTES_MAX, encoded_json
 from recovery.queue import Queue
+from recovery.worker.loop import logger
 
 
 class CommandHandler:
@@ -63,11 +64,27 @@ class CommandHandler:
         if end["code"] != 0:
             errors = errors or tail(folder / "output")  # Many scripts print their complaint there.
             raise Failed(f"exit code {end['code']}", errors, retryable=end["code"] != FAILED_FOR_GOOD)
-        return result_of(read_stream(folder / "output"))
+        return result_of(read_output(folder / "output", claim))
 
     def _prepared(self, folder: Path) -> list[str]:
         prepare_steps(folder, self._search_path)
         return self._command
+
+
+def read_output(file: Path, claim: Claim) -> str:
+    """Return a program's output as text. Its work is done, so invalid bytes do not fail the task."""
+    data = file.read_bytes()
+    try:
+        return data.decode()
+    except UnicodeDecodeError as error:
+        logger.warning(
+            "Warning: The output of task %s is not valid UTF-8 (first at byte %d), so its result has U+FFFD in those "
+            "places. Print UTF-8 or Base64. The original is kept for a week in %s",
+            claim.task_id[:12],
+            error.start + 1,
+            file,
+        )
+        return data.decode(errors="replace")
 
 
 def result_of(output: str) -> Any:

@@ -15,7 +15,7 @@ from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver
 from recovery.cli.local_file import default_url_with_hint
 from recovery.model.canonical import REPLY_PREFIX, reply_id
 from recovery.model.fields import parse_span
-from recovery.model.suggestions import suggested, suggesting
+from recovery.model.suggestions import in_quotes, suggested, suggesting
 from recovery.operations.listing import ID_CHARACTERS_MIN
 from recovery.storage.settings import default_url, is_service, url_or_default
 from recovery.storage.urls import read_url, without_secrets
@@ -143,7 +143,7 @@ def explained(queue: Queue, text: str) -> Explanation:
 def message_name(queue: Queue, task_id: str) -> str:
     """The sender's own id of a message, in quotes."""
     task = queue.task(task_id)
-    return repr(task.message_id if task else task_id)
+    return in_quotes(task.message_id if task else task_id)
 
 
 def age(text: str) -> float:

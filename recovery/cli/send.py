@@ -30,6 +30,7 @@ from recovery.cli.reader import SUFFIXES, Entry, MessageReader, is_message_file
 from recovery.cli.wait import answered
 from recovery.model.messages import DEFAULT_QUEUE
 from recovery.model.options import OPTIONS
+from recovery.model.suggestions import in_quotes
 from recovery.model.validation import JSON_BYTES_MAX, checked_text
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
@@ -253,7 +254,9 @@ class Sending:
     def _line(self, ack: Ack, message_id: str) -> str:
         if self.as_json:
             return json.dumps({name: getattr(ack, name) for name in ACK_FIELDS})  # `asdict` is much slower.
-        return f"{'duplicate' if ack.duplicate else 'stored':<9}  {ack.task_id[:ID_CHARACTERS]}  {message_id!r}"
+        return (
+            f"{'duplicate' if ack.duplicate else 'stored':<9}  {ack.task_id[:ID_CHARACTERS]}  {in_quotes(message_id)}"
+        )
 
     def _stopped(self, line: int, item: int, error: RecoveryError) -> typer.Exit:
         """Say where sending has stopped, why, and how to go on."""

@@ -30,7 +30,7 @@ from recovery.model.filters import TaskFilter
 from recovery.model.labels import label, requests_of
 from recovery.model.logs import Log, without_colours
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
-from recovery.model.suggestions import for_this_database, suggested
+from recovery.model.suggestions import for_this_database, in_quotes, suggested
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent, cost_usd
 from recovery.queue.selection import found
@@ -83,7 +83,7 @@ def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) ->
             task.state,
             clock_time(getattr(task, time_name)),
             task.queue,
-            repr(label(task)),
+            in_quotes(label(task)),
         )
         for task in tasks
     ]
@@ -184,7 +184,7 @@ def tree(tasks: list[Task]) -> list[str]:
         name = f"retry of {task.retry_of[:8]}" if task.retry_of else task.task_id[:ID_CHARACTERS]
         seconds = (task.ended_at or time.time()) - task.received_at
         dollars = f"${cost:.2f}" if (cost := cost_usd(task)) else ""
-        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, repr(label(task))))
+        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, in_quotes(label(task))))
         indent += {"": "", "├─ ": "│  ", "└─ ": "   "}[branch]
         children = reversed(below.get(task.task_id, []))
         stack += [(child, indent, "├─ " if number else "└─ ") for number, child in enumerate(children)]

@@ -22,10 +22,10 @@ from recovery import Claim, Queue, handlers
 from recovery.app import App
 from recovery.cli.options import ID_CHARACTERS, opened_when_there
 from recovery.cli.terminal import one_line, reserve_output
-from recovery.errors import Misconfigured
+from recovery.errors import Misconfigured, RecoveryError
 from recovery.model.states import FAILED
 from recovery.model.steps import CALL_PREFIX
-from recovery.model.suggestions import suggested
+from recovery.model.suggestions import in_quotes, suggested
 from recovery.repositories.inbox import THEN_PREFIX
 from recovery.storage.settings import is_service
 from recovery.worker import FAILURES_MAX, Outcome, Worker, metrics, reloading
@@ -104,6 +104,7 @@ class Team:
             if self.reload:
                 threading.Thread(target=retire_on_change, args=[worker], daemon=True).start()
             if self.drain and number == 1:
+                warn_of_unknown_queues(queue, self.queues or ())
                 warn_of_long_drain(queue, worker.queues)
             gc.freeze()  # What was imported stays for good, and each full collection would walk all of it.
             if gc.get_threshold()[0]:  # Collect only when more objects are new than a full set of slots accounts for.
@@ -156,6 +157,14 @@ class Team:
             write_lines(output, (f"{at}{text}\n".encode(errors="backslashreplace") for text in texts))
 
 
+def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
+    """Name the queues that have no tasks at all, since --drain would end as if their work were done."""
+    with suppress(RecoveryError):
+        for name in names:
+            if not (queue.has_open([name]) or queue.tasks(queue=name, limit=1)):
+                print(f"Warning: Found no tasks in {name!r}. Check the name: {suggested('status')}", file=sys.stderr)
+
+
 def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
     """Say what --drain will wait for, beyond the tasks that are claimable now."""
     with suppress(*NO_ANSWER):
@@ -191,7 +200,7 @@ def outcome_json(outcome: Outcome) -> str:
 def outcome_text(outcome: Outcome) -> str:
     """What is printed for one task. If it has failed, also how to find out more."""
     has_own_id = not outcome.message_id.startswith((THEN_PREFIX, CALL_PREFIX))
-    name = repr(outcome.message_id) if has_own_id else f"{outcome.task_id[:ID_CHARACTERS]} in {outcome.queue!r}"
+    name = in_quotes(outcome.message_id) if has_own_id else f"{outcome.task_id[:ID_CHARACTERS]} in {outcome.queue!r}"
     state = "waits" if outcome.kind is Kind.SUSPENDED else outcome.state
     text = f"{state:<7}  {name}"
     text += f"  attempt {outcome.attempt}: {one_line(outcome.error)}" if outcome.error else ""

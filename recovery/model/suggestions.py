@@ -41,9 +41,19 @@ def quoted(word: str) -> str:
     if word.isprintable():
         return shlex.quote(word)
     codes = (
-        chr(byte) if bytes([byte]).isalnum() else f"\\{byte:03o}" for byte in word.encode(errors="surrogateescape")
+        character
+        if character.isalnum() or character == " "
+        else "".join(f"\\{byte:03o}" for byte in character.encode(errors="surrogateescape"))
+        for character in word
     )
     return f"$'{''.join(codes)}'"
+
+
+def in_quotes(name: str) -> str:
+    """Return a name as we print it: always in quotes, and so that it can be pasted into a shell."""
+    if name.isprintable() and "'" not in name:
+        return f"'{name}'"
+    return f'"{name}"' if name.isprintable() and not re.search(r'["$`!\\]', name) else quoted(name)
 
 
 @contextmanager

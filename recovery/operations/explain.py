@@ -17,6 +17,7 @@ from recovery.model.canonical import retried_task_id
 from recovery.model.labels import shortened
 from recovery.model.messages import Reply, Task, Transition
 from recovery.model.options import describe_options
+from recovery.model.suggestions import in_quotes
 from recovery.operations.attention import obstacle_in
 from recovery.operations.key_stories import place_in_line, with_blocking
 from recovery.operations.listing import find_task
@@ -244,7 +245,7 @@ def _received(task: Task) -> str:
     retry = "" if task.retry_of is None else f", as a retry of task {task.retry_of[:12]}"
     if task.is_question:
         return f"a question from {task.sender!r} to {task.queue!r}, for task {str(task.caller)[:12]}{retry}"
-    what = f"message {task.message_id!r}" if task.caller is None else f"a call of task {task.caller[:12]}"
+    what = f"message {in_quotes(task.message_id)}" if task.caller is None else f"a call of task {task.caller[:12]}"
     return ", ".join([f"{what} from {task.sender!r}{retry}", *describe_options(task)])
 
 

@@ -1,0 +1,35 @@
+"""What a user pastes, mistypes or prints by accident."""
+
+import subprocess
+
+from recovery import Queue
+from recovery.agents.command import CommandHandler
+from recovery.worker import Worker
+from tests.plugins.commands import line, on_sqlite
+
+pytestmark = on_sqlite
+
+
+def test_a_printed_id_can_be_pasted_into_a_shell(command):
+    for message_id in ("C:\\new\\a.txt", "it's", "it's $HOME", "'\"\\", "a\u200db\xa0'c"):
+        sent = command.run("send", "--as", "me", stdin=line(message_id)).out
+        for output in (sent, command.run("list", "--limit", 1).out):
+            pasted = subprocess.check_output(["bash", "-c", f"printf %s {output.split('  ')[-1]}"])
+            assert pasted.decode() == message_id
+
+
+def test_draining_an_unknown_queue_warns(command):
+    """A queue whose tasks have all ended is no mistake."""
+    command.run("cancel", *command.send(line("a")))
+    ran = command.run("work", "--drain", "--queue", "defualt", "--queue", "default", "--handler", "work_of:ok")
+    assert (ran.code, "'defualt'" in ran.err, "'default'" in ran.err) == (0, True, False)
+
+
+def test_output_that_is_not_utf_8_is_stored_with_a_warning(command, caplog, monkeypatch):
+    """A replacement character that the program itself prints is valid."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(command.folder))
+    with Queue.open(command.url, principal="me") as queue:
+        for output, warns in ((r"Gr\357\277\275n", False), (r"Gr\374n", True)):
+            task_id = queue.send("default", {}).task_id
+            Worker(queue, CommandHandler(queue, ["printf", output])).run(once=True)
+            assert (queue.task(task_id).result, "not valid UTF-8" in caplog.text) == ("Gr\ufffdn", warns)
