@@ -16,7 +16,7 @@ from recovery.model.labels import shortened
 READ_BYTES_MAX: Final = 256 * 1024
 """Of more new output than this, only the end is read."""
 ACTION_CHARACTERS: Final = 200
-SUBJECTS: Final = ("command", "file_path", "path", "pattern", "url", "query", "tool", "description")
+SUBJECTS: Final = ("command", "file_path", "path", "pattern", "url", "query", "tool", "description", "title")
 """The fields that say best what an agent does with a tool."""
 
 
@@ -27,15 +27,26 @@ class Relay:
         self._output, self._errors = _Stream(folder / "output"), _Stream(folder / "errors")
         self._has_events = has_events
         self._unfinished = ""
+        self._is_in_line = False
 
     def pass_on(self) -> None:
         """Report what is new."""
         output = self._output.read()
         if output and self._has_events:
             lines, _, self._unfinished = (self._unfinished[-READ_BYTES_MAX:] + output).rpartition("\n")
-            output = "".join(text for event in events(lines) for text in readable(event))
+            output = "".join(map(self._text_of, events(lines)))
         if text := self._errors.read() + output:
             handlers.log(text, end="")
+
+    def _text_of(self, event: Event) -> str:
+        if event.get("type") == "text":  # Grok and ACP send what is said in pieces.
+            text = _text(event.get("data"))
+        elif (lines := list(readable(event))) or event.get("type") == "end":
+            text = "\n" * self._is_in_line + "".join(lines)
+        else:
+            text = ""
+        self._is_in_line = not text.endswith("\n") if text else self._is_in_line
+        return text
 
 
 class _Stream:
@@ -70,10 +81,10 @@ def readable(event: Event) -> Iterator[str]:
             yield _action(item.get("type"), item)
         case "item.completed" if item.get("type") == "agent_message":
             yield f"{_text(item.get('text'))}\n"
-        case "text":  # Grok
-            yield _text(event.get("data"))
-        case "end":
-            yield "\n"
+        case "tool":  # ACP
+            yield _action(event.get("kind"), event)
+        case "denied":
+            yield _action("denied", event)
         case "error" | "turn.failed":
             yield f"Error: {last_error([event])}\n"
 

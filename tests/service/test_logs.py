@@ -117,6 +117,7 @@ def test_an_agents_events_become_lines_however_they_are_split(tmp_path, monkeypa
         {"type": "item.started", "item": {"type": "command_execution", "command": "ls"}},
         {"type": "item.completed", "item": {"type": "agent_message", "text": "Done."}},
         {"type": "text", "data": "Bye"},
+        {"type": "tool", "kind": "read", "title": "a.py"},
     ]
     texts, relay = [], Relay(tmp_path, has_events=True)
     monkeypatch.setattr(handlers, "log", lambda text, end: texts.append(text))
@@ -124,7 +125,7 @@ def test_an_agents_events_become_lines_however_they_are_split(tmp_path, monkeypa
         for byte in "".join(json.dumps(event, ensure_ascii=False) + "\n" for event in events).encode():
             output.write(bytes([byte]))
             relay.pass_on()
-    assert "".join(texts) == "Voilà\n[Bash] make\n[command_execution] ls\nDone.\nBye"
+    assert "".join(texts) == "Voilà\n[Bash] make\n[command_execution] ls\nDone.\nBye\n[read] a.py\n"
 
 
 def test_progress_is_checked_also_outside_a_worker():
