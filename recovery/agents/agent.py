@@ -191,8 +191,11 @@ class AgentHandler:
         """Return the arguments that give the agent the tools of `recovery mcp`, for this run only."""
         settings = self._queue.settings
         role = {"principal": settings.principal, "to": self._sends_to, "table_prefix": settings.table_prefix}
+        limits = {"chain_tasks_max": settings.chain_tasks_max, "max_hops": settings.max_hops}
         # Not in the command line, which every user of the computer can read.
-        (run / "mcp.json").write_text(json.dumps(role | {"ask": self._asks, "url": url_of(self._queue)}))
+        (run / "mcp.json").write_text(
+            json.dumps(role | {"ask": self._asks, "limits": limits, "url": url_of(self._queue)})
+        )
         server = {
             "command": sys.executable,
             "args": ["-P", "-m", "recovery", "mcp", "--run", str(run)],  # -P: import nothing from the project.

@@ -324,7 +324,7 @@ class Tools:
             raise self._refusal(str(error)) from error
 
 
-def serve(url: str, table_prefix: str, role: Role) -> None:
+def serve(url: str, table_prefix: str, role: Role, **limits: Any) -> None:
     """Serve the tools on standard input and output, until the session ends."""
     try:
         from mcp.server import MCPServer
@@ -335,7 +335,7 @@ def serve(url: str, table_prefix: str, role: Role) -> None:
 
     @asynccontextmanager
     async def lifespan(_: Any) -> AsyncIterator[None]:
-        async with AsyncQueue.open(url, principal=role.principal, table_prefix=table_prefix) as queue:
+        async with AsyncQueue.open(url, principal=role.principal, table_prefix=table_prefix, **limits) as queue:
             tools.session = session = Session(queue, role)
             if role.takes_from is not None:
                 await session.begin()

@@ -53,7 +53,8 @@ def mcp(
         # A worker has started the agent. The URL may have a password, so it is in no command line.
         started = json.loads((run / "mcp.json").read_text())
         role = Role(started["principal"], tuple(started["to"]), run=run, asks=tuple(started.get("ask", ())))
-        start(started["url"], started["table_prefix"], role)
+        limits = {} if is_service(started["url"]) else started.get("limits", {})
+        start(started["url"], started["table_prefix"], role, **limits)
         return
     url = url_or_default(url)
     if principal is None and (to or queue) and not is_service(url):
@@ -63,8 +64,8 @@ def mcp(
     start(url, table_prefix, Role(principal, tuple(to or ()), queue))
 
 
-def start(url: str, table_prefix: str, role: Role) -> None:
+def start(url: str, table_prefix: str, role: Role, **limits: int) -> None:
     """Open the database once, so that a person can read what is wrong with it, then serve the tools."""
     until = time.monotonic() + START_SECONDS
     when_there(lambda: opened(Queue, url, table_prefix, principal=role.principal).close(), until)
-    serve(url, table_prefix, role)
+    serve(url, table_prefix, role, **limits)

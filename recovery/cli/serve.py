@@ -16,6 +16,7 @@ from typer.main import get_command
 
 import recovery
 from recovery import Queue
+from recovery.cli.limits import ChainTasksMax, MaxHops, chosen
 from recovery.cli.options import AsJson, DatabaseCommand, Rate, TablePrefix, Url, age, opened, opened_when_there, shown
 from recovery.cli.team import purge_job
 from recovery.cli.terminal import clock_time, table
@@ -49,12 +50,15 @@ def serve(
     port: Port = 8040,
     allow_host: AllowHost = None,
     lease_seconds: LeaseSeconds = LEASE_SECONDS,
+    chain_tasks_max: ChainTasksMax = None,
+    max_hops: MaxHops = None,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
     """Serve the queue to programs that have a token instead of the database's password."""
     hide_urls(url)
-    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix)
+    limits = chosen(chain_tasks_max=chain_tasks_max, max_hops=max_hops)
+    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, **limits)
     raise typer.Exit(Processes([service, purge_job(url, table_prefix)], grace_seconds=GRACE_SECONDS).run())
 
 
@@ -67,6 +71,7 @@ def service_job(
     table_prefix: str,
     *,
     link_for: str | None = None,
+    **limits: Any,
 ) -> Job:
     """Return the job that serves the queue. It prints a link that signs in `link_for`."""
     try:
@@ -89,7 +94,7 @@ def service_job(
     def run(_: Note) -> int:
         opened_when_there(Queue, url, table_prefix).close()
         print(f"Serving {shown(url)} at http://{host}:{port}", file=sys.stderr, flush=True)
-        service = Service(url, table_prefix, lease_seconds=lease_seconds)
+        service = Service(url, table_prefix, lease_seconds=lease_seconds, **limits)
         page = Page(service)
         if link_for:
             link = page.link(link_for)
@@ -128,9 +133,10 @@ def up(
     work_app = typer.Typer(add_completion=False, rich_markup_mode=None)
     work_app.command(cls=DatabaseCommand)(work)
     work_command = get_command(work_app)
-    work_command.make_context("work", list(options), context)  # A wrong option ends here.
+    parsed = work_command.make_context("work", list(options), context).params  # A wrong option ends here.
+    limits = chosen(chain_tasks_max=parsed["chain_tasks_max"], max_hops=parsed["max_hops"])
 
-    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, link_for=user_name())
+    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, link_for=user_name(), **limits)
 
     def workers(_: Note) -> int:
         try:

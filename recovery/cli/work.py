@@ -15,6 +15,7 @@ from recovery.agents.command import CommandHandler
 from recovery.agents.pipeline import handing_on
 from recovery.app import SLOTS_MAX, App
 from recovery.cli.files import read_text
+from recovery.cli.limits import ChainTasksMax, MaxHops, chosen
 from recovery.cli.options import AsJson, Check, TablePrefix, UrlOrService, shown
 from recovery.cli.team import Team
 from recovery.cli.terminal import one_line
@@ -139,6 +140,8 @@ def work(
     once: Once = False,
     owner: Owner = None,
     lease_seconds: LeaseSeconds = None,
+    chain_tasks_max: ChainTasksMax = None,
+    max_hops: MaxHops = None,
     metrics_address: MetricsAddress = None,
     check: Check = False,
     url: UrlOrService,
@@ -199,7 +202,8 @@ def work(
         owner=owner,
         url=url,
         table_prefix=table_prefix,
-        settings={"principal": principal} | ({} if lease_seconds is None else {"lease_seconds": lease_seconds}),
+        settings={"principal": principal}
+        | chosen(lease_seconds=lease_seconds, chain_tasks_max=chain_tasks_max, max_hops=max_hops),
         as_json=as_json,
     )
     if check:

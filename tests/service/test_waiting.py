@@ -8,6 +8,7 @@ from recovery import InvalidEnvelope, Message, NotFound, Queue, Unauthorized, Wr
 from recovery.handlers import Finish
 from recovery.testing import run_claimable
 from tests.plugins.commands import on_sqlite
+from tests.plugins.service import Api
 from tests.plugins.steps import Firm, started
 
 DAY = 86_400
@@ -205,3 +206,15 @@ def test_doctor_finds_what_the_sweep_will_mend(firm, engine):
     assert any("Suspended" in finding.sentence for finding in firm.doctor())
     firm.reconcile()
     assert not any("Suspended" in finding.sentence for finding in firm.doctor())
+
+
+@pytest.mark.proof
+@on_sqlite
+@pytest.mark.parametrize("option", ["--max-hops", "--chain-tasks-max"])
+def test_work_and_serve_take_the_limits_of_a_chain(firm, command, token, option):
+    (command.folder / "calling.py").write_text("def call(payload, task): task.call('code', {})")
+    work = ("work", "--handler", "calling:call", "--once", "--as", "shop")
+    for arguments in ((option, 1), ("--url", Api(command, "serve", option, 1).url)):
+        task_id = firm.send("default", {}).task_id
+        command.run(*work, *arguments)
+        assert option in firm.task(task_id).reason

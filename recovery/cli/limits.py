@@ -1,0 +1,24 @@
+"""The options of `work` and `serve` that limit a chain."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+
+from recovery.storage.settings import Settings
+
+
+def _limit(text: str, default: int) -> Any:
+    return typer.Option(min=1, max=1_000_000, metavar="NUMBER", help=f"{text}  [default: {default}]")
+
+
+ChainTasksMax = Annotated[
+    int | None, _limit("How many tasks a request may have, and how many steps a task.", Settings().chain_tasks_max)
+]
+MaxHops = Annotated[int | None, _limit("How deep tasks may send or call further tasks.", Settings().max_hops)]
+
+
+def chosen(**settings: Any) -> dict[str, Any]:
+    """Return the settings that the user has named. A client of the service refuses these: they are set there."""
+    return {name: value for name, value in settings.items() if value is not None}
