@@ -10,9 +10,10 @@ from urllib.parse import urlencode
 import pytest
 import standardwebhooks
 
-from recovery import InvalidEnvelope, Unavailable
+from recovery import InvalidEnvelope, Queue, Unavailable
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.queues import also_async
+from tests.plugins.service import Api
 
 PULL = {"action": "opened", "pull_request": {"number": 7, "title": "a+b & 100% Grüße\0", "labels": [{"id": 1, "x": 2}]}}
 MCP = {"X-MCP-Subscription-Id": "sub_1"}
@@ -234,3 +235,27 @@ def test_the_commands(command):
     assert "secret" not in command.run("webhook", "list", "--json").json_lines()[0]
     assert command.run("webhook", "list").out.splitlines()[1] == "pulls  github  /hooks/pulls  review  6/hour  all"
     assert [command.run("webhook", "remove", "pulls").code for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.proof
+def test_a_pull_request_wakes_an_agent_whose_reply_arrives_by_webhook(command, agent):
+    """The agent has only a token, and the service is killed after its answer. Its second webhook gets the reply."""
+    with Queue.open(command.url) as queue:
+        hook = github(queue, prompt="Review it.", fields=["pull_request.number"])
+        replies, token = standard(queue), queue.create_token("reviewer", works_on=["review"])
+        service = Api(command)
+        task_id = post(service, hook)[1]["task"]
+        service.kill()
+        service.start()
+        assert post(service, hook, delivery="d-2")[1]["duplicate"]
+        command.run(
+            "work", "--url", service.url, "--queue", "review", "--agent", "claude", "--drain", RECOVERY_TOKEN=token
+        )
+        (call,) = agent.calls()
+        assert call["prompt"].endswith('Review it.\n\n{"body":{"pull_request":{"number":7}},"event":"pull_request"}')
+        command.run(
+            "deliver", "--to", f"pulls={service.url}{replies.path}", "--drain", RECOVERY_WEBHOOK_SECRET=replies.secret
+        )
+        (arrived,) = queue.tasks(sender=replies.name)
+        assert arrived.message_id == f"reply:{task_id}"
+        assert arrived.payload["body"]["result"]["answer"].startswith("did: ")
