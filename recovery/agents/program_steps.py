@@ -75,6 +75,8 @@ class ProgramSteps:
     def finish(self) -> None:
         """Take the steps that a program has left behind: if one waits, its exit code and output mean nothing."""
         self._has_ended = True
+        if any(self._folder.glob("waiting-*")):
+            (self._run / "stop").touch()  # No later attempt may take it for a result.
         for _ in self._serving:
             handlers.raise_if_interrupted()
 

@@ -63,6 +63,8 @@ def test_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
 )
 def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
     assert (run(script).state, len(queue.questions()), (tmp_path / "on").exists()) == ("suspended", 1, False)
+    queue.answer(queue.questions()[0].task_id, "no", by="boss")
+    assert run("echo next run").result == "next run"
 
 
 @on_sqlite
