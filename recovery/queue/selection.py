@@ -24,9 +24,9 @@ def found(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest
         after = page[-1]
 
 
-def to_retry(queue: Queue, wanted: TaskFilter, *, newest: bool = True) -> Iterator[Task]:
+def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
     """Yield the tasks that fit, except for calls and questions: those are retried with their callers."""
-    return (task for task in found(queue, wanted, newest=newest) if task.caller is None)
+    return (task for task in found(queue, wanted, after, newest=newest) if task.caller is None)
 
 
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:

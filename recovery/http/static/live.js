@@ -1,0 +1,46 @@
+// htmx replaces #live every two seconds. This keeps that from disturbing whoever reads or types.
+const CLOSED_UPDATES = 8;
+let isPressed = false;
+let scrolled = [];
+
+for (const name of ["pointerdown", "pointerup", "pointercancel", "contextmenu"]) {
+  document.addEventListener(name, () => (isPressed = name === "pointerdown"));
+}
+
+function isInUse(live) {
+  const selection = getSelection();
+  return isPressed || live.querySelector("details[open]") || (!selection.isCollapsed && live.contains(selection.anchorNode));
+}
+
+// A closed question keeps its place while an open one follows, whose "yes" could otherwise move under a finger.
+function updateQuestions(fresh) {
+  const section = document.getElementById("questions");
+  if (!section) return;
+  for (const card of section.children) {
+    const isClosed = !fresh.getElementById(card.id);
+    card.classList.toggle("closed", isClosed);
+    card.querySelectorAll("button").forEach((button) => (button.disabled = isClosed));
+    card.closedUpdates = isClosed ? (card.closedUpdates ?? 0) + 1 : 0;
+  }
+  const isStale = (card) => card?.closedUpdates > CLOSED_UPDATES && !card.querySelector("textarea")?.value;
+  while (isStale(section.lastElementChild)) section.lastElementChild.remove();
+  section.append(...[...fresh.querySelectorAll(".question")].filter((card) => !document.getElementById(card.id)));
+}
+
+document.addEventListener("htmx:beforeSwap", ({ detail }) => {
+  if (detail.target.id !== "live" || !detail.shouldSwap) return;
+  if (isInUse(detail.target)) {
+    detail.shouldSwap = false;
+    return;
+  }
+  updateQuestions(new DOMParser().parseFromString(detail.serverResponse, "text/html"));
+  scrolled = [...detail.target.querySelectorAll(".long")].map((box) => [box.id, box.scrollTop]);
+});
+
+document.addEventListener("htmx:afterSwap", () => {
+  for (const [id, top] of scrolled) document.getElementById(id)?.scrollTo(0, top);
+});
+
+document.addEventListener("htmx:afterRequest", ({ detail }) => {
+  document.getElementById("offline").hidden = detail.xhr.status === 200;
+});

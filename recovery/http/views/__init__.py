@@ -1,0 +1,1 @@
+"""The parts of the page for people. `recovery.http.page` has its routes."""

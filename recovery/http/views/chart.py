@@ -1,0 +1,63 @@
+"""The chart of the overview: its periods, its scales, and how often it is counted."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from dataclasses import dataclass
+from typing import Final
+
+from recovery.http.views.site import Site
+from recovery.model.fields import one_of
+from recovery.operations.activity import Activity, activity
+
+PERIODS: Final = {"hour": (60, 60), "day": (1_800, 48)}
+"""The seconds of one bar, and the number of bars."""
+KEEP_FACTOR: Final = 100
+"""A chart is kept this many times as long as it took to count, however many people watch."""
+KEEP_SECONDS_MAX: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Chart:
+    """What the template draws. `tasks_top` and `wait_top` are the values at the top of the two plots."""
+
+    period: str
+    activity: Activity
+    times: list[str]
+    tasks_top: int
+    wait_top: float
+
+
+class Charts:
+    """The latest chart of each period."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._lock = asyncio.Lock()
+        self._kept: dict[str, tuple[float, Chart]] = {}
+
+    async def get(self, period: str) -> Chart:
+        """Return the chart of the last hour or day."""
+        one_of(list(PERIODS)).check(period, "period")
+        async with self._lock:
+            began_at = time.monotonic()
+            if period not in self._kept or self._kept[period][0] <= began_at:
+                chart = _scaled(period, await self._site.read(activity, *PERIODS[period]))
+                keep_seconds = min(KEEP_FACTOR * (time.monotonic() - began_at), KEEP_SECONDS_MAX)
+                self._kept[period] = began_at + keep_seconds, chart
+            return self._kept[period][1]
+
+
+def _scaled(period: str, counted: Activity) -> Chart:
+    intervals = counted.intervals
+    highest = max(interval.done + interval.failed for interval in intervals)
+    round_numbers = (digit * 10**power for power in itertools.count() for digit in (2, 4, 6, 8, 10))
+    return Chart(
+        period,
+        counted,
+        times=[time.strftime("%H:%M", time.localtime(interval.start)) for interval in intervals],
+        tasks_top=next(number for number in round_numbers if number >= highest),
+        wait_top=max(interval.mean_wait_seconds for interval in intervals) or 1.0,
+    )

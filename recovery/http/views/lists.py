@@ -1,0 +1,89 @@
+"""The overview, and the list of tasks."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from recovery.http.problems import NOT_FOUND, Problem
+from recovery.http.views.bulk import ACTION_STATES
+from recovery.http.views.chart import Charts
+from recovery.http.views.forms import checked_form, filter_texts, own_filter
+from recovery.http.views.site import Site, redirect
+from recovery.http.views.texts import list_of
+from recovery.model.fields import TIME
+from recovery.model.filters import CRITERIA, TaskFilter
+from recovery.model.messages import Access, QueueStatus
+from recovery.model.overview import QUESTIONS
+
+LISTED_MAX: Final = 50
+LATEST_MAX: Final = 20
+EXAMPLES_MAX: Final = 3
+
+
+async def overview(charts: Charts, site: Site, request: Request, access: Access) -> Response:
+    """Show what needs a person first, then what waits and runs."""
+    call, queue = site.service.call, site.service.queue
+    sender = None if access.operates else access.name
+    current = await call(queue.overview, sender=sender)
+    questions = await site.service.questions(access)
+    attention = [concern for concern in current.attention if concern.kind != QUESTIONS]
+    task_ids = [concern.task_ids[: EXAMPLES_MAX if list_of(concern) else None] for concern in attention]
+    examples = await call(lambda: [list(filter(None, map(queue.task, ids))) for ids in task_ids])
+    latest = await call(queue.tasks, sender=sender, limit=LATEST_MAX)
+    idle = {name for worker in current.workers for name in worker.queues} - {one.queue for one in current.queues}
+    queues = [*current.queues, *(QueueStatus(name, 0, 0, 0, 0, None, None) for name in idle)]
+    claimed_ids = [task_id for worker in current.workers for task_id in worker.claims[:EXAMPLES_MAX]][:LISTED_MAX]
+    claimed = await call(lambda: list(filter(None, map(queue.task, claimed_ids))))
+    listed = [*questions[:LISTED_MAX], *latest, *claimed, *(task for tasks in examples for task in tasks)]
+    values: dict[str, Any] = {
+        "questions": questions[:LISTED_MAX],
+        "question_count": len(questions),
+        "attention": attention,
+        "examples": examples,
+        "chart": await charts.get(request.query_params.get("period", "hour")) if access.operates else None,
+        "queues": sorted(queues, key=lambda status: status.queue),
+        "workers": current.workers,
+        "claimed": {task.task_id: task for task in claimed},
+        "schedules": await call(queue.schedules) if access.operates else [],
+        "latest": latest,
+    }
+    return await site.render(
+        "overview", request, access, now=current.as_of, **values, **await site.details(listed, access)
+    )
+
+
+async def list_tasks(site: Site, request: Request, access: Access) -> Response:
+    """List the tasks that somebody looks for."""
+    call, queue = site.service.call, site.service.queue
+    texts, after = filter_texts(request), request.query_params.get("after")
+    last = await site.service.find_visible(after, access) if after else None
+    wanted = own_filter(TaskFilter.from_texts(texts), access)
+    tasks = await call(queue.tasks, **wanted.arguments(), limit=LISTED_MAX, after=last) if wanted else []
+    queues = await call(queue.queues, with_ended=False) if access.operates and "queue" in texts else []
+    values: dict[str, Any] = {
+        "tasks": tasks,
+        "wanted": texts,
+        "paused": next((status.paused for status in queues if status.queue == texts["queue"]), None),
+        "has_more": len(tasks) == LISTED_MAX,
+        "actions": [name for name, states in ACTION_STATES.items() if texts and texts.get("state") in states],
+        "criteria": CRITERIA,
+        "time_rule": TIME,
+    }
+    return await site.render("tasks", request, access, **values, **await site.details(tasks, access))
+
+
+async def change_queue(site: Site, request: Request, access: Access) -> Response:
+    """Pause a queue, or let it go on."""
+    if not access.operates:
+        raise Problem(404, NOT_FOUND)
+    call, queue = site.service.call, site.service.queue
+    fields, name = await checked_form(request), request.query_params.get("queue")
+    if fields.get("do") == "pause":
+        await call(queue.pause, name, access.name, fields.get("why"))
+    elif fields.get("do") == "unpause":
+        await call(queue.unpause, name, access.name)
+    return redirect(f"/tasks?{urlencode({'queue': name})}")

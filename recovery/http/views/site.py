@@ -1,0 +1,111 @@
+"""What all views share.
+
+What agents wrote is hostile: every value is escaped, and what is not printable shows as its code.
+"""
+
+from __future__ import annotations
+
+import time
+import zlib
+from collections.abc import Callable, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import quote, urlencode
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from recovery.http.service import Service, may_answer
+from recovery.http.views import texts
+from recovery.http.views.forms import form_token
+from recovery.model.labels import label
+from recovery.model.messages import Access, Task
+from recovery.model.options import describe_options
+from recovery.model.states import RUNNING
+from recovery.operations.attention import pause_text
+from recovery.operations.explain import ago
+from recovery.operations.step_status import step_lines
+
+R = TypeVar("R")
+STATIC: Final = Path(__file__).parents[1] / "static"
+PROGRESS_MAX: Final = 50
+HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    "img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+}
+
+
+@cache
+def _templates() -> Environment:
+    templates = Environment(
+        loader=PackageLoader("recovery.http"),
+        autoescape=True,
+        undefined=StrictUndefined,
+        finalize=texts.printable,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    # After an upgrade, a browser must not use the files that it has cached.
+    templates.globals["static_version"] = sum(zlib.crc32(file.read_bytes()) for file in STATIC.iterdir())
+    templates.filters |= {
+        "ago": ago,
+        "at": texts.at,
+        "label": label,
+        "list_of": texts.list_of,
+        "may_answer": may_answer,
+        "number": "{:,}".format,
+        "options": describe_options,
+        "pause": pause_text,
+        "prose_and_json": texts.prose_and_json,
+        "step_lines": step_lines,
+        "span": texts.span,
+    }
+    return templates
+
+
+class Site:
+    """The service and the templates."""
+
+    def __init__(self, service: Service) -> None:
+        self.service = service
+        self.linked: set[str] = set()
+        """The ids of the tokens that sign-in links have made. Whoever started the service may send to any queue."""
+
+    async def render(
+        self, name: str, request: Request, access: Access | None, status: int = 200, **values: Any
+    ) -> Response:
+        """Return a page. It is made in a thread, because a large one would hold up the API."""
+        query = urlencode(request.query_params.multi_items())
+        common = {
+            "access": access,
+            "form": form_token(request),
+            "here": quote(request.scope["path"]) + (f"?{query}" if query else ""),
+            "is_refresh": "hx-request" in request.headers,
+            "now": time.time(),
+            "view": name,
+        }
+        template = _templates().get_template(f"{name}.html")
+        return HTMLResponse(await self.service.call(template.render, common | values), status, HEADERS)
+
+    async def details(self, tasks: Sequence[Task], access: Access) -> dict[str, Any]:
+        """Return what stands beside listed tasks, as far as it may be seen: their requests and their progress."""
+        running = list({task.task_id: task for task in tasks if task.state == RUNNING}.values())[:PROGRESS_MAX]
+        logs = {task.task_id: await self.service.logs(task, access) for task in running}
+        return {"requests": await self.service.requests_of(tasks, access), "logs": logs}
+
+    async def read(self, operation: Callable[..., R], *arguments: Any) -> R:
+        """Run a function of `recovery.operations` that only the page needs."""
+        queue = self.service.queue
+        return await self.service.call(
+            lambda: queue._runner.read(lambda connection: operation(connection, queue.settings, *arguments))
+        )
+
+
+def redirect(path: str) -> Response:
+    """Send the browser to another page."""
+    return RedirectResponse(path, 303, HEADERS)

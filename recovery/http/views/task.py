@@ -1,0 +1,91 @@
+"""The page of one task, and its buttons."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from recovery.errors import WrongState
+from recovery.http.problems import Problem
+from recovery.http.requests import BODY_BYTES_MAX
+from recovery.http.service import actor, check_may_send, visible_part
+from recovery.http.views.forms import checked_form
+from recovery.http.views.site import Site, redirect
+from recovery.http.views.tree import tree_of
+from recovery.model.canonical import reply_id
+from recovery.model.messages import Access, Task
+from recovery.model.states import ASKED, DEAD, DONE, HOP_LIMIT, TASK_ENDED, TASK_OPEN
+from recovery.operations.activity import claim_times
+
+CHAIN_MAX: Final = 1_000
+
+
+async def show(site: Site, request: Request, access: Access) -> Response:
+    """Tell the story of a task, and draw its request."""
+    service = site.service
+    story = await service.explain(await service.find_visible(request.path_params["task"], access), access)
+    task = story.task
+    stored = await service.call(service.queue.tasks, root=task.root or task.task_id, newest=False, limit=CHAIN_MAX)
+    chain = [part for member in stored if (part := visible_part(member, access))] or [task]
+    claimed_at = await site.read(claim_times, [member.task_id for member in chain])
+    is_own = access.operates or task.sender == access.name
+    # An answer leads to the page of its question, where a second tap must not meet another one.
+    candidates = [task] if task.is_question else chain
+    values: dict[str, Any] = {
+        "task": task,
+        "story": story,
+        "log": await service.logs(task, access),
+        "questions": [member for member in candidates if member.state == ASKED and member.payload is not None],
+        "tree": tree_of(chain, claimed_at, story.as_of),
+        "is_cut": len(chain) == CHAIN_MAX,
+        "can": {
+            "cancel": is_own and task.state in TASK_OPEN,
+            "retry": is_own and can_retry(task, access),
+            "replay": is_own and story.reply is not None and story.reply.state == DEAD,
+        },
+    }
+    return await site.render(
+        "task", request, access, now=story.as_of, **values, **await site.details([task, *chain], access)
+    )
+
+
+def can_retry(task: Task, access: Access) -> bool:
+    """Whether to offer a retry to the task's sender or an operator. A call is retried through its caller."""
+    has_right = access.operates or (task.state != HOP_LIMIT and task.queue in access.sends_to)
+    return has_right and task.state in TASK_ENDED and task.state != DONE and not (task.retried_as or task.caller)
+
+
+async def act(site: Site, request: Request, access: Access) -> Response:
+    """Do what a button says."""
+    call, queue = site.service.call, site.service.queue
+    task = await site.service.find_visible(request.path_params["task"], access)
+    fields = await checked_form(request, BODY_BYTES_MAX)
+    task_id, by, why = task.task_id, actor(access), fields.get("why")
+    match fields.get("do"):
+        case "retry":
+            check_may_send(task, access)
+            await site.service.use_rate(access)
+            task_id = (await call(queue.retry, task_id, by, why, from_start="from_start" in fields)).task_id
+        case "cancel":
+            await call(queue.cancel, task_id, by, why, chain="chain" in fields)
+        case "replay":
+            await call(queue.replay, reply_id(task_id), by, why)
+        case "answer":
+            await _answer(site, task, fields, access)
+    return redirect(f"/tasks/{task_id}")
+
+
+async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access) -> None:
+    """A button sends the number of its choice, because a browser changes some characters of a text."""
+    choices = task.payload.get("choices") if isinstance(task.payload, dict) else None
+    numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}
+    answer = numbered.get(fields["choice"]) if "choice" in fields else fields.get("answer")
+    if answer is None:
+        raise Problem(422, "The answer is missing. Press one of the choices, or write an answer.", "answer")
+    try:
+        await site.service.answer(task, answer, access)
+    except WrongState:
+        if (await site.service.find_visible(task.task_id, access)).result != answer:  # Else a second tap.
+            raise

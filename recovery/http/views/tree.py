@@ -1,0 +1,53 @@
+"""A request as a tree on a time axis."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from recovery.model.messages import Task
+from recovery.model.states import DONE, FAILED, RUNNING
+from recovery.operations.listing import children_by_parent, cost_usd
+
+BAR_PERCENT_MIN: Final = 0.8
+
+
+@dataclass(frozen=True, slots=True)
+class Branch:
+    """One task. `life` and `work`, which is its last attempt, have their start and width in percent of the axis."""
+
+    task: Task
+    depth: int
+    seconds: float
+    cost_usd: float
+    life: tuple[float, float]
+    work: tuple[float, float] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Tree:
+    """The tasks of a request, each below its parent, and the length of the axis."""
+
+    branches: list[Branch]
+    seconds: float
+
+
+def tree_of(chain: Sequence[Task], claimed_at: Mapping[str, float | None], now: float) -> Tree:
+    """Lay out one or more tasks of a chain."""
+    start = min(task.received_at for task in chain)
+    seconds = max(max(task.ended_at or now for task in chain) - start, 0.001)
+
+    def bar(begin: float, end: float) -> tuple[float, float]:
+        width = max(100 * (end - begin) / seconds, BAR_PERCENT_MIN)
+        return round(min(100 * (begin - start) / seconds, 100 - width), 2), round(width, 2)
+
+    children, branches = children_by_parent(chain), []
+    stack = [(task, 0) for task in reversed(children[None])]  # A chain can be too deep for recursion.
+    while stack:
+        task, depth = stack.pop()
+        end, claim = task.ended_at or now, claimed_at.get(task.task_id)
+        work = bar(claim, end) if claim is not None and task.state in (RUNNING, DONE, FAILED) else None
+        branches.append(Branch(task, depth, end - task.received_at, cost_usd(task), bar(task.received_at, end), work))
+        stack += [(child, depth + (child.retry_of is None)) for child in reversed(children.get(task.task_id, []))]
+    return Tree(branches, seconds)
