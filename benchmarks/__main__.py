@@ -12,7 +12,7 @@ from pathlib import Path
 
 from recovery import Misconfigured, RecoveryError
 
-from . import compat, databases, measure, peers, report
+from . import calls, compat, databases, measure, peers, report
 from .databases import IMAGE, Database
 from .measure import Point, Sizes
 from .peers.queues import earlier_release
@@ -29,8 +29,11 @@ SCENARIOS = {
     "latency": "from `send` to an idle worker's handler, beside pgqueuer",
     "footprint": "memory, connections and idle CPU with 1 and 1,000 slots",
     "memory": "a worker's memory over many tasks",
+    "waiting": "plain tasks beside many that are suspended or blocked",
+    "fan-out": "the time of `call_all` with 90 and with 900 calls",
+    "calls": "requests with three calls each, beside DBOS",
 }
-ROW_KEYS = ("recovery", *dict.fromkeys(row.key for row in peers.ROWS))
+ROW_KEYS = ("recovery", *dict.fromkeys(row.key for row in (*peers.ROWS, *calls.ROWS)))
 WRONG, UNUSABLE, INTERRUPTED = 1, 2, 130
 
 
@@ -75,7 +78,7 @@ def parser(prog: str) -> argparse.ArgumentParser:
     sizes.add_argument("--processes", type=_numbers, default=Sizes.processes, help="worker processes (1,2,4,8)")
     sizes.add_argument("--tasks", type=_number, default=Sizes.tasks, help="tasks in each measurement (%(default)s)")
     sizes.add_argument(
-        "--rows", type=_number, default=Sizes.rows, help="the most tasks of `growth` and `memory` (%(default)s)"
+        "--rows", type=_number, default=Sizes.rows, help="tasks of `growth`, `memory`, `waiting` (%(default)s)"
     )
     sizes.add_argument("--rounds", type=_number, default=1, help="repeat everything, and report medians (%(default)s)")
     shape = made.add_argument_group("contention")

@@ -60,6 +60,9 @@ BARS = {
     "peers": ("tasks_processed_per_second", "{queue}", "{database}: tasks processed per second"),
     "sending": ("tasks_enqueued_per_second", "{queue}", "{database}: tasks sent per second, {callers} at a time"),
     "latency": ("median_ms", "{queue}", "{database}: ms from send to the handler (median)"),
+    "waiting": ("tasks_per_second", "{queue}", "{database}: plain tasks per second, --slots {slots}"),
+    "fan-out": ("median_ms", "{calls} calls", "{database}: ms for one request (median)"),
+    "calls": ("requests_per_second", "{queue}", "{database}: requests with three calls per second"),
     "footprint": ("command_mb", "--slots {slots}", "{database}: memory of recovery work, MB"),
 }
 

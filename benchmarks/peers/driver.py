@@ -1,7 +1,7 @@
 """Measures one queue in its own environment: `python -m driver ADAPTER ACTION OPTIONS` prints JSON lines.
 
-An adapter is a module beside this one with a function for each action. `enqueue` and `process` return seconds, the
-others yield results. The URL is in the environment, because other users can read the arguments of a process.
+An adapter is a module beside this one with a function for each action. `enqueue`, `process` and `requests` return
+seconds, the others yield results. The URL is in the environment, because other users can read a process's arguments.
 """
 
 import asyncio
@@ -27,6 +27,8 @@ MARKS = Path("marks")
 LOG = Path("worker.log")
 CONNECTIONS = 8
 """In the pool of each queue on PostgreSQL. None was quicker with 1, 2, 4 or 32."""
+CALLS = 3
+"""Of each request."""
 BATCH = 100
 """The most tasks that a worker may fetch at once."""
 
@@ -156,6 +158,8 @@ def main(adapter: str, action: str, options_json: str = "{}") -> None:
         results = [{"callers": options["callers"], "tasks_enqueued_per_second": options["tasks"] / results}]
     elif action == "process":
         results = [{"tasks": options["tasks"], "tasks_processed_per_second": options["tasks"] / results}]
+    elif action == "requests":
+        results = [{"requests": options["tasks"], "requests_per_second": options["tasks"] / results}]
     for result in results:
         print(json.dumps(result), flush=True)
 

@@ -8,6 +8,8 @@ from typing import Any
 
 from driver import mark  # type: ignore[import-not-found]
 
+import recovery
+
 TASKS = int(os.environ["BENCH_TASKS"])
 _numbers = itertools.count(1)
 _waiting = 0
@@ -36,3 +38,11 @@ async def waiting(_payload: Any) -> None:
     mark(_waiting)
     await asyncio.sleep(1)
     _waiting -= 1
+
+
+def request(payload: Any, task: Any) -> Any:
+    """Add up the results of some calls, or be one of these. A request runs twice, and a call once."""
+    function(payload)
+    if "calls" not in payload:
+        return payload["number"]
+    return sum(task.call_all([recovery.Message("default", {"number": number}) for number in range(payload["calls"])]))

@@ -1,18 +1,25 @@
-"""recovery itself, by its public API and its command alone, so that an earlier release can run this too."""
+"""recovery itself. Only its public API and its command are measured, so that an earlier release can run this too."""
 
+import statistics
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import sqlalchemy as sa
-from driver import BATCH, TASKS_WRONG, Worker, in_threads, latencies, marks
+from driver import BATCH, CALLS, MARKS, SECONDS_MAX, TASKS_WRONG, Worker, in_threads, latencies, marks
 
 from recovery import AuthContext, Envelope, Queue, migrate, open_engine
 
 SENDER = "benchmark"
 IDLE_SECONDS = 5.0
 CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'worker'"
+SUSPEND = (
+    "UPDATE tasks SET state = 'suspended' WHERE number <= :count",
+    "UPDATE tasks SET caller = number - :count WHERE queue = 'nobody'",
+    "INSERT INTO task_steps (number, step, item, kind, content, called)"
+    " SELECT caller, 1, 0, 'call', fingerprint, task_id FROM tasks JOIN inbox USING (number) WHERE queue = 'nobody'",
+)
 
 
 def opened(url):
@@ -20,9 +27,12 @@ def opened(url):
     return Queue.open(url, principal=SENDER, allowed_sources={SENDER})
 
 
-def store(queue, numbers):
+def store(queue, numbers, options=lambda number: {}):
     for first in range(0, len(numbers), 1000):
-        batch = [Envelope(f"message-{number}", SENDER, {"number": number}) for number in numbers[first : first + 1000]]
+        batch = [
+            Envelope(f"message-{number}", SENDER, {"number": number}, **options(number))
+            for number in numbers[first : first + 1000]
+        ]
         queue.receive_all(batch, AuthContext(SENDER))
 
 
@@ -35,6 +45,7 @@ def check_done(queue, tasks):
 def work(handler, slots=1, tasks=0):
     """`recovery work` with its default settings. It prints its line for each task to a file."""
     options = ["--handler", f"handlers:{handler}", *(["--slots", str(slots)] if slots > 1 else [])]
+    options += ["--as", SENDER] if handler == "request" else []
     return Worker("-m", "recovery", "work", *options, BENCH_TASKS=str(tasks), PGAPPNAME="worker")
 
 
@@ -65,6 +76,74 @@ def loop_over_batches(queue, threads):
         started = time.perf_counter()
         list(pool.map(loop, range(threads)))
         return time.perf_counter() - started
+
+
+def plain_tasks(url, tasks, parked=0):
+    with opened(url) as queue:
+        if parked:
+            park(url, queue, parked)
+        done = 0
+        for handler, slots, count in (("function", 1, tasks // 2 + 1), ("coroutine", 500, tasks * 10)):
+            store(queue, range(3 * parked + done, 3 * parked + done + count))
+            vacuum(url)
+            with work(handler, slots, count) as worker:
+                worker.wait_until(lambda: len(marks()) == 2, every_seconds=0.1)
+            check_done(queue, done := done + count)
+            first, last = marks()
+            MARKS.unlink()
+            reconcile_ms = 1000 * in_threads(lambda _: queue.reconcile(), 1, 1)
+            yield {"slots": slots, "tasks_per_second": (count - 1) / (last - first), "reconcile_ms": reconcile_ms}
+        if {queue.counts().open.get(state, 0) for state in ("suspended", "blocked")} != {parked}:
+            print("Tasks that had to wait did not.", file=sys.stderr)
+            sys.exit(TASKS_WRONG)
+
+
+def park(url, queue, count):
+    """Store suspended tasks, their calls, and ten blocked tasks behind every tenth. A worker would take minutes."""
+    store(queue, range(count), lambda number: {"key": None if number % 10 else f"key-{number // 10}"})
+    store(queue, range(count, 2 * count), lambda _: {"queue": "nobody"})
+    store(queue, range(2 * count, 3 * count), lambda number: {"key": f"key-{number % count // 10}"})
+    with open_engine(url).begin() as connection:
+        for statement in SUSPEND:
+            connection.execute(sa.text(statement), {"count": count})
+
+
+def vacuum(url):
+    """Do now what autovacuum would do during the measurement."""
+    if not url.startswith("sqlite"):
+        with open_engine(url).connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            connection.exec_driver_sql("VACUUM ANALYZE inbox, tasks")
+
+
+def requests(url, tasks, slots):
+    with opened(url) as queue:
+        acks = [queue.send("default", {"calls": CALLS}) for _ in range(tasks)]
+        with work("request", slots, tasks * (2 + CALLS)) as worker:
+            worker.wait_until(lambda: len(marks()) == 2 and not queue.has_open())
+            seconds = time.monotonic() - marks()[0]
+        for ack in acks:
+            check_sum(queue, ack, CALLS)
+    return seconds
+
+
+def fan_out(url, tasks, slots, widths):
+    def seconds_of(calls):
+        started = time.perf_counter()
+        check_sum(queue, queue.send("default", {"calls": calls}), calls)
+        return time.perf_counter() - started
+
+    with opened(url) as queue, work("request", slots):
+        seconds_of(widths[0])  # The worker starts.
+        rounds = [[seconds_of(calls) for calls in widths] for _ in range(tasks)]
+    medians = [statistics.median(seconds) for seconds in zip(*rounds, strict=True)]
+    for calls, seconds in zip(widths, medians, strict=True):
+        yield {"calls": calls, "median_ms": 1000 * seconds, "times_as_long": seconds / medians[0]}
+
+
+def check_sum(queue, ack, calls):
+    if (task := queue.wait(ack.task_id, SECONDS_MAX)).result != sum(range(calls)):
+        print(f"A request is {task.state} without the sum of its calls.", file=sys.stderr)
+        sys.exit(TASKS_WRONG)
 
 
 def latency(url, tasks):

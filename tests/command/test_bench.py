@@ -118,7 +118,16 @@ def test_the_earlier_release_is_what_runs(tmp_path, capsys):
 @pytest.mark.proof
 def test_the_real_worker_is_measured(empty_url, tmp_path):
     """Every scenario that runs the command has its rows, and sees the worker's connections."""
-    rows = {"peers": 4, "sending": 2, "latency": 1, "footprint": 2, "memory": 10}
+    rows = {
+        "peers": 4,
+        "sending": 2,
+        "latency": 1,
+        "footprint": 2,
+        "memory": 10,
+        "waiting": 4,
+        "fan-out": 2,
+        "calls": 1,
+    }
     assert main([*rows, "--url", empty_url, "--only", "recovery", *SMALL, "--out", str(tmp_path)]) == 0
     points = {name: json.loads((tmp_path / f"{name}.json").read_text())["points"] for name in rows}
     assert {name: len(points[name]) for name in rows} == rows

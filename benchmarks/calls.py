@@ -1,0 +1,23 @@
+"""Requests per second in one worker process, beside DBOS. Each request queues three calls, and adds up their results.
+
+The clock runs from the first call of a handler until the database has no open request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from .databases import Database
+from .measure import Point, Sizes
+from .peers import queues
+from .peers.queues import Row, measure
+
+ROWS = (
+    Row("threads", "recovery work, 32 threads", queues.RECOVERY, 0.1, {"slots": 32}),
+    Row("dbos", "DBOS, 32 threads per queue", queues.DBOS, 0.1, {"slots": 32, "poll_seconds": 0.1}),
+)
+
+
+def run(database: Database, sizes: Sizes) -> Iterator[Point]:
+    """Measure every row once."""
+    return measure(ROWS, "requests", database, sizes)
