@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from tests.hosts import model
+from tests.hosts import model, waiting
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / ".hosts"
@@ -267,7 +267,7 @@ class Trial:
 def tried(name: str, binary: Path | None, url: str, rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if binary is None:
-        return name, f"could not be installed ({HOSTS[name].adapter or HOSTS[name].package})", "", "", "", ""
+        return name, f"could not be installed ({HOSTS[name].adapter or HOSTS[name].package})", "", "", "", "", ""
     version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False).stdout
     number = re.search(r"\d+\.\d+\.\d+", version)
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
@@ -275,6 +275,7 @@ def tried(name: str, binary: Path | None, url: str, rounds: int) -> tuple[str, .
     answers = trial.answers()  # This also measures a turn, so that the kills are spread over one.
     killed = [trial.survives(rounds, with_agent=with_agent) for with_agent in (False, True)]
     row = (f"{name} {number[0] if number else ''}", answers, trial.hands_on(), trial.spares_the_task(), *killed)
+    row += (waiting.waits(trial),)
     shutil.rmtree(folder, ignore_errors=True)
     return row
 
@@ -288,6 +289,7 @@ def main() -> int:
     url = model.start()
     binaries = {name: install(HOSTS[name]) for name in options.names}
     header = ("", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
+    header += ("calls, asks, continues",)
     with ThreadPoolExecutor(3) as pool:  # They mostly wait.
         rows = list(pool.map(lambda name: tried(name, binaries[name], url, options.rounds), options.names))
     text = "\n".join(f"| {' | '.join(row)} |" for row in [header, ("---",) * len(header), *rows])
