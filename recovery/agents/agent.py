@@ -132,8 +132,8 @@ class AgentHandler:
             session = conversation.recorded_session()
         earlier = self._runs.earlier(claim)
         if earlier is not None and _started_with(earlier).get("chain") in (None, conversation.chain):
-            if (report := self._take_over(claim, conversation, earlier)) is not None:
-                return report
+            if (finished := self._take_over(claim, conversation, earlier)) is not None:
+                return finished
             session = _session_of(self._read(earlier), earlier)
         for resumes in (True, False) if session else (False,):
             if not resumes:  # A session that was killed early may be "in use" and "not found" at once.
