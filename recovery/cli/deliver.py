@@ -18,6 +18,7 @@ from recovery.model.canonical import REPLY_PREFIX
 from recovery.model.states import DEAD, PENDING
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import hide_urls
+from recovery.storage.urls import read_url
 from recovery.worker.dispatcher import Dispatcher
 from recovery.worker.processes import Job, Note, Processes
 
@@ -75,6 +76,9 @@ def deliver(
     hide_urls(url)
     targets = checked_targets(to, recipient, secret_file or [], apply)
     if check:
+        for target in targets:
+            if target.webhook is None:
+                read_url(target.url)
         if apply:
             handlers.load(apply)
         return

@@ -37,12 +37,22 @@ def demo(
     prepare: Annotated[
         bool, typer.Option("--prepare", help="Only create tables (demo_...) for a role that may not create its own.")
     ] = False,
+    team: Annotated[bool, typer.Option("--team", help="Show a team of scripted agents on the page instead.")] = False,
+    port: Annotated[
+        int | None, typer.Option(min=1, max=65535, metavar="NUMBER", help="The port for --team.  [default: a free one]")
+    ] = None,
 ) -> None:
     """Watch a message survive everything that can go wrong."""
+    if (team and receiver_url) or (port and not team):
+        raise typer.BadParameter("--port needs --team, and --team has no --receiver-url.")
     if prepare:
         prepare_tables([given for given in (url, receiver_url) if given])
         return
     with ExitStack() as stack:
+        if team:
+            from recovery.cli.demo_team import demo_team
+
+            raise typer.Exit(demo_team(url or None, demo_tables(url, stack) if url else "", port, stack))
         url = url or f"sqlite:///{stack.enter_context(tempfile.TemporaryDirectory())}/demo.db"
         prefix = demo_tables(url, stack)
         receiver_prefix = demo_tables(receiver_url, stack) if receiver_url else prefix

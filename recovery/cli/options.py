@@ -39,14 +39,15 @@ def _database_or_service(url: str) -> str:
     return url_or_default(url)
 
 
-def _database_only(url: str) -> str:
+def database_only(url: str) -> str:
+    """Return the URL to open, unless it is that of a service."""
     url = url_or_default(url)
     if is_service(url):
         raise typer.BadParameter("This needs the URL of the database, and not that of the service.")
     return url
 
 
-Url = Annotated[str, _url(f"{DATABASE}.", _database_only)]
+Url = Annotated[str, _url(f"{DATABASE}.", database_only)]
 UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.", _database_or_service)]
 TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="What the names of the tables begin with.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]

@@ -17,12 +17,27 @@ from typer.main import get_command
 import recovery
 from recovery import Queue
 from recovery.cli.limits import ChainTasksMax, MaxHops, chosen
-from recovery.cli.options import AsJson, DatabaseCommand, Rate, TablePrefix, Url, age, opened, opened_when_there, shown
+from recovery.cli.local_file import default_url_with_hint
+from recovery.cli.options import (
+    DATABASE,
+    DEFAULT,
+    AsJson,
+    Check,
+    DatabaseCommand,
+    Rate,
+    TablePrefix,
+    Url,
+    age,
+    database_only,
+    opened,
+    opened_when_there,
+    shown,
+)
 from recovery.cli.team import purge_job
 from recovery.cli.terminal import clock_time, table
 from recovery.cli.work import work
 from recovery.errors import Misconfigured, RecoveryError
-from recovery.storage.settings import LEASE_SECONDS, hide_urls
+from recovery.storage.settings import LEASE_SECONDS, Settings, hide_urls
 from recovery.worker.chores import Chores
 from recovery.worker.processes import Job, Note, Processes
 
@@ -52,13 +67,18 @@ def serve(
     lease_seconds: LeaseSeconds = LEASE_SECONDS,
     chain_tasks_max: ChainTasksMax = None,
     max_hops: MaxHops = None,
+    link_for: Annotated[str | None, typer.Option(hidden=True)] = None,
+    check: Check = False,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
     """Serve the queue to programs that have a token instead of the database's password."""
     hide_urls(url)
     limits = chosen(chain_tasks_max=chain_tasks_max, max_hops=max_hops)
-    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, **limits)
+    service = service_job(host, port, allow_host, lease_seconds, url, table_prefix, **limits, link_for=link_for)
+    if check:
+        Settings(lease_seconds=lease_seconds, table_prefix=table_prefix)
+        return
     raise typer.Exit(Processes([service, purge_job(url, table_prefix)], grace_seconds=GRACE_SECONDS).run())
 
 
@@ -120,13 +140,21 @@ def up(
     port: Port = 8040,
     allow_host: AllowHost = None,
     lease_seconds: LeaseSeconds = LEASE_SECONDS,
-    url: Url,
+    url: Annotated[str | None, typer.Option("--url", metavar="URL", help=f"{DATABASE}.{DEFAULT}")] = None,
     table_prefix: TablePrefix = "",
 ) -> None:
     """Create the database, serve it, and run workers beside it.
 
-    All other options are those of `recovery work`: recovery up --handler add:add
+    A TOML file describes a whole team: recovery up team.toml
+
+    Each table [NAME] is a worker, whose keys are the options of `recovery work`. Likewise, there are [schedule.NAME],
+    [webhook.NAME], [deliver.NAME] and [serve].
+
+    Without a file, all other options are those of `recovery work`: recovery up --handler add:add
     """
+    if context.args and context.args[0].lower().endswith(".toml") and not context.args[0].startswith("-"):
+        raise typer.Exit(up_from_file(context, *context.args))
+    url = database_only(default_url_with_hint() if url is None else url)
     recovery.migrate(url, table_prefix=table_prefix)
     hide_urls(url)
     options = ["--lease-seconds", str(lease_seconds), "--url", url, "--table-prefix", table_prefix, *context.args]
@@ -151,6 +179,21 @@ def up(
     # `recovery work` purges, too.
     other = Job(workers, restarts=True) if context.args else purge_job(url, table_prefix)
     raise typer.Exit(Processes([service, other], grace_seconds=GRACE_SECONDS).run())
+
+
+def up_from_file(context: Any, file: str, *others: str) -> int:
+    """Run the team of a file, with the options that were typed beside it."""
+    from recovery.cli.up.file import enter_team
+    from recovery.cli.up.running import run_team
+
+    if others:
+        raise typer.BadParameter("Give one file, and put the options of its workers in their tables.")
+    typed = {
+        name.replace("_", "-"): list(value) if isinstance(value, tuple) else value
+        for name, value in context.params.items()
+        if context.get_parameter_source(name).name == "COMMANDLINE"
+    }
+    return run_team(enter_team(file, typed), user_name())
 
 
 def user_name() -> str:

@@ -77,8 +77,10 @@ class Team:
             jobs.append(Job(lambda _: metrics.serve(self._open, metrics_address, pipe), every_seconds=1.0))
         return jobs
 
-    def check(self, imports: Sequence[str]) -> None:
+    def check(self, imports: Sequence[str], metrics_address: str | None) -> None:
         """Raise what a worker would raise at its start. A service may not be up yet, so then only import."""
+        if metrics_address is not None:
+            metrics.check(metrics_address)
         if is_service(self.url):
             for name in imports:
                 handlers.load(name)

@@ -207,7 +207,7 @@ def work(
         as_json=as_json,
     )
     if check:
-        team.check(handler or app or [])
+        team.check(handler or app or [], metrics_address)
         return
     if not (drain or once):
         print(

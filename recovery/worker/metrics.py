@@ -61,11 +61,7 @@ class AttemptPipe:
 
 def serve(open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None) -> int:
     """Serve metrics on `PORT` of this computer, or on `HOST:PORT`, for ever."""
-    try:
-        from prometheus_client import CollectorRegistry
-    except ImportError as error:
-        raise Misconfigured("Metrics need an extra: install recovery[metrics].") from error
-    registry = CollectorRegistry()
+    registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
     with open_queue() as queue:
@@ -78,7 +74,20 @@ def serve(open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe |
     return 0
 
 
-def _serve_unless_taken(address: str, registry: Any) -> bool:
+def check(address: str) -> None:
+    """Raise what `serve` would raise at its start. The port stays open until this process ends."""
+    _serve_unless_taken(address, _new_registry(), seconds=0)
+
+
+def _new_registry() -> Any:
+    try:
+        from prometheus_client import CollectorRegistry
+    except ImportError as error:
+        raise Misconfigured("Metrics need an extra: install recovery[metrics].") from error
+    return CollectorRegistry()
+
+
+def _serve_unless_taken(address: str, registry: Any, seconds: float | None = None) -> bool:
     from prometheus_client import start_http_server
 
     host, _, port = address.rpartition(":")
@@ -88,7 +97,7 @@ def _serve_unless_taken(address: str, registry: Any) -> bool:
         if getattr(error, "errno", None) == EADDRINUSE:
             return False
         raise Misconfigured(f"The metrics cannot be served on {address}: write PORT or HOST:PORT.") from error
-    thread.join()
+    thread.join(seconds)
     return True
 
 

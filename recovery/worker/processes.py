@@ -226,8 +226,9 @@ class Processes:
                     f"\nWaiting up to {self._grace_seconds:g} s for what is running. Press Ctrl-C again to end it now."
                 )
                 print(text, file=sys.stderr, flush=True)  # noqa: T201 - for whoever has pressed it
-        elif time.monotonic() - self._signalled_at > 1:  # A terminal and `make` both send the first one.
-            self._must_end_at = min(self._must_end_at, time.monotonic() + LAST_SECONDS)
+        # A terminal and `make` both send the first one. A third would kill what gives the tasks back.
+        elif time.monotonic() - self._signalled_at > 1 and self._must_end_at == float("inf"):
+            self._must_end_at = time.monotonic() + LAST_SECONDS
             self._end_now()
 
     def _end_now(self) -> None:

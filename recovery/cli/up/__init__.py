@@ -1,0 +1,1 @@
+"""`recovery up team.toml`: `file` reads it, `members` makes a command of each table, and `running` runs them."""

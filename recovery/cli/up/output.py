@@ -1,0 +1,88 @@
+"""Put a member's name before each line that it, or anything that it starts, prints."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import select
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from rich.cells import cell_len, set_cell_size
+
+from recovery.cli.terminal import harmless
+from recovery.worker.processes import write_lines
+
+STANDARD_OUTPUT, STANDARD_ERROR = 1, 2
+READ_BYTES: Final = 65_536
+COLOURS: Final = (36, 32, 35, 34, 33)
+
+
+class _Stream:
+    """A pipe whose lines go on to standard output or standard error."""
+
+    def __init__(self, label: str, colour: int, target: int) -> None:
+        has_colour = os.isatty(target) and not os.environ.get("NO_COLOR")
+        self._prefix = f"\x1b[{colour}m{label} |\x1b[0m " if has_colour else f"{label} | "
+        self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+        self._rest = ""
+        self.target = target
+        self.read_end, self.write_end = os.pipe()
+
+    def relay(self) -> None:
+        *lines, self._rest = (self._rest + self._decoder.decode(os.read(self.read_end, READ_BYTES))).split("\n")
+        self.write(lines)
+        if len(self._rest) > READ_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        if self._rest:
+            self.write([self._rest])
+        self._rest = ""
+
+    def write(self, lines: Sequence[str]) -> None:
+        # With control characters, one member could write over its name, and speak as another.
+        texts = (self._prefix + harmless(f"{line}\n") for line in lines)
+        with suppress(OSError):  # A closed terminal or a full disk must not stop the team.
+            write_lines(self.target, (text.encode() for text in texts))
+
+
+class Output:
+    """The pipes of all members. They outlast a member's process."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        cells = max(map(cell_len, names))
+        self._streams = {
+            (name, target): _Stream(set_cell_size(name, cells), COLOURS[number % len(COLOURS)], target)
+            for number, name in enumerate(names)
+            for target in (STANDARD_ERROR, STANDARD_OUTPUT)
+        }
+        self._poll = select.poll()
+        for stream in self._streams.values():
+            self._poll.register(stream.read_end, select.POLLIN)
+
+    def speak_as(self, name: str) -> None:
+        """In a member's process: print to its pipes from now on."""
+        for (owner, target), stream in self._streams.items():
+            if owner == name:
+                os.dup2(stream.write_end, target)
+            os.close(stream.read_end)
+            os.close(stream.write_end)
+
+    def relay(self, seconds: float) -> None:
+        """Pass on what was printed. If there is nothing, wait for up to this time."""
+        ready = dict(self._poll.poll(seconds * 1000))
+        for stream in self._streams.values():
+            if stream.read_end in ready:
+                stream.relay()
+
+    def flush(self, name: str) -> None:
+        """Pass on the last words of a member that has ended."""
+        self.relay(0)
+        for target in (STANDARD_ERROR, STANDARD_OUTPUT):
+            self._streams[name, target].flush()
+
+    def say(self, name: str, sentence: str) -> None:
+        """Print a line about a member."""
+        self._streams[name, STANDARD_ERROR].write([sentence])

@@ -1,0 +1,134 @@
+"""`recovery up team.toml` and `recovery demo --team`."""
+
+import os
+import re
+import signal
+import socket
+from pathlib import Path
+
+import pytest
+
+from recovery import Queue
+from tests.plugins import commands
+from tests.plugins.commands import living, on_sqlite, wait_for
+from tests.plugins.ports import free_port
+
+pytestmark = on_sqlite
+GOOD = '[good]\nhandler = "work_of:ok"\n'
+SCHEDULE = '[schedule.a]\ncron = "@yearly"\nas = "me"\n'
+
+
+def line_with(stream, text):
+    return next(line for line in stream if text in line)
+
+
+def refusal(command, text):
+    (command.folder / "team.toml").write_text(text)
+    ran = command.run("up", "team.toml")
+    assert (ran.code, "Traceback" in ran.err, " | " in ran.err) == (2, False, False), ran.err
+    return ran.err
+
+
+def test_a_wrong_key_or_value_is_named(command, monkeypatch):
+    monkeypatch.setattr(commands, "STARTS_PROCESSES", ())
+    for text, expected in {
+        "[a\n": "line 1",
+        "port = 1\n": "team.toml: port: There is no such key",
+        "url = 5\n": "url: It must be a URL",
+        'lease_seconds = "long"\n': "team.toml: lease-seconds: ",
+        "serve = false\n": "starts nothing",
+        "[[worker]]\n": "single brackets",
+        "[workers.a]\n": "A worker is [NAME]",
+        '["\\u001b"]\n': "[\\x1b]: A name has",
+        GOOD + "slot = 2": "[good] slot: There is no such key. Did you mean slots?",
+        GOOD + "check = true": "[good] check: There is no such key",
+        GOOD + "slots = 0": "[good] slots: ",
+        GOOD + "slots = [1]": "slots: It must be one",
+        GOOD + "queue = []": "queue: It is empty",
+        GOOD + 'reload = "no"': "reload: It must be true or false",
+        GOOD + "pause_after = 1\npause-after = 2": "given twice",
+        GOOD + "env = { A = 1 }": "env: It must be a table of strings",
+        '[a]\nprogram = "cat -n"': "[a] program: It must be a list",
+        '[schedule]\ncron = "@daily"': "like [schedule.NAME]",
+        '[schedule.a]\nas = "me"': "[schedule.a] cron: This key is required",
+        '[webhook.a]\nkind = "github"\nto = "a"': "[webhook.a] secret-file: This key is required",
+        "[serve]\nport = 70000": "[serve] port: ",
+    }.items():
+        assert expected in refusal(command, text)
+
+
+@pytest.mark.proof
+def test_what_cannot_start_starts_and_stores_nothing(command):
+    command.send(commands.line("m-1"))
+    (command.folder / "crashes.py").write_text("import os; os._exit(0)")
+    for text, expected in {
+        '[b]\nhandler = "work_of:missing"': "[b] handler: ",
+        '[b]\nhandler = "crashes:run"': "[b]: Its process ended",
+        '[b]\nprogram = ["./missing"]': "[b] program: ",
+        '[b]\nprogram = ["cat"]\nqueue = ""': "[b] queue: ",
+        '[b]\nprogram = ["cat"]\nmetrics = "soon"': "[b] metrics: ",
+        '[b]\nagent = "claude"\ninstructions = "missing.md"': "[b] instructions: ",
+        "[b]": "with `program`",
+        '[schedule.b]\nas = "me"\ncron = "0 25 * * *"': "[schedule.b] cron: ",
+        '[deliver.b]\nto = "b=http://127.0.0.1:1/"\nsecret-file = "missing"': "`secret-file`",
+    }.items():
+        assert expected in refusal(command, f"serve = false\n{GOOD}{SCHEDULE}{text}")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert "`port`" in refusal(command, f"{GOOD}{SCHEDULE}[serve]\nport = {taken.getsockname()[1]}")
+    with Queue.open(command.url) as queue:
+        assert (queue.schedules(), queue.tasks()[0].attempts) == ([], 0)
+
+
+def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
+    file = command.folder / "sub" / "team.toml"
+    file.parent.mkdir()
+    (file.parent / "who.py").write_text("import os\ndef run(_):\n print(os.environ['WORD'])\n return os.getppid()")
+    member = '[alice]\nhandler = "who:run"\nenv = { WORD = "hi\\rbob" }\n'
+    file.write_text(f'url = "sqlite:///own.db"\nserve = false\n{member}{SCHEDULE}payload = {{ n = 1 }}')
+    up = command.start("up", file)
+    line_with(up.stderr, "alice | Waiting for tasks")
+    with Queue.open(f"sqlite:///{file.parent}/own.db", principal="me") as queue:
+        assert [schedule.payload for schedule in queue.schedules()] == [{"n": 1}]
+        first = queue.wait(queue.send("default", {}).task_id, 60)
+        assert first.owner.startswith("alice@") and line_with(up.stdout, "done").startswith("alice | ")
+        assert re.fullmatch(r"alice \| hi\\\w+bob\n", line_with(up.stderr, "bob"))
+        os.kill(first.result, signal.SIGKILL)
+        line_with(up.stderr, "alice | Ended with signal 9. Restarting.")
+        assert queue.wait(queue.send("default", {}).task_id, 60).result not in (None, first.result)
+    up.kill()
+    wait_for(lambda: not living(str(file)))
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("grace", [0, 600])
+def test_ctrl_c_gives_tasks_back_and_the_next_start_goes_on(command, grace):
+    """With a long grace, it takes a second Ctrl-C."""
+    file, (task_id,) = command.folder / "team.toml", command.send(commands.line("m-1"))
+    file.write_text(f'[a]\nhandler = "work_of:waits"\nlease-seconds = 10\ngrace = {grace}\n{SCHEDULE}')
+    up = command.start("up", file, "--port", free_port(), "--allow-host", "a.example", "--url", command.url)
+    wait_for((command.folder / "started").exists)
+    up.send_signal(signal.SIGINT)
+    wait_for(lambda: (grace and up.send_signal(signal.SIGINT)) or up.poll() is not None)
+    assert up.returncode in (130, -signal.SIGINT)
+    wait_for(lambda: not living(str(file)))
+    with Queue.open(command.url) as queue:
+        assert queue.task(task_id).state == "pending" or grace  # The second one does not wait for a busy machine.
+        file.write_text(f"serve = false\n{GOOD}drain = true")
+        ran = command.run("up", file)
+        assert (ran.code, queue.task(task_id).state, "recovery schedule remove a" in ran.err) == (0, "done", True)
+
+
+@pytest.mark.proof
+def test_the_demo_asks_one_question_and_cleans_up(command):
+    demo = command.start("demo", "--team")
+    url = line_with(demo.stdout, "recovery questions").split()[-1]
+    assert "http://127.0.0.1:" in line_with(demo.stderr, "Page:")
+    with Queue.open(url) as queue:
+        wait_for(queue.questions)
+        (question,) = queue.questions()
+        queue.answer(question.task_id, "yes", by="you")
+        assert queue.wait(question.root, 60).result.startswith("Scripted stand-in: You said yes")
+        assert sorted(task.queue for task in queue.tasks()) == ["code", "code", "plan", "review", "you"]
+    demo.send_signal(signal.SIGINT)
+    assert command.end(demo).code == 130
+    assert not Path(url.removeprefix("sqlite:///")).parent.exists()
