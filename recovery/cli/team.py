@@ -175,6 +175,10 @@ def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
                 print(f"--drain waits for {status.queue!r}, which is {one_line(status.paused)}.", file=sys.stderr)
             elif status.queue in names and status.later:
                 print(f"--drain also waits for delayed tasks of {status.queue!r}: {status.later}.", file=sys.stderr)
+            if status.queue in names and status.suspended:
+                print(
+                    f"--drain also waits for suspended tasks of {status.queue!r}: {status.suspended}.", file=sys.stderr
+                )
 
 
 def retire_on_change(worker: Worker) -> None:
