@@ -10,7 +10,7 @@ from recovery.agents.command import CommandHandler
 from recovery.agents.output import Relay
 from recovery.cli import logs as logs_command
 from recovery.worker import Worker
-from tests.plugins.commands import on_sqlite
+from tests.plugins.commands import on_sqlite, wait_for
 
 
 def work(queue, handler):
@@ -59,6 +59,19 @@ def test_8_15_output_is_stored_while_a_program_runs(database_url, command, tmp_p
     assert (followed.code, followed.out) == (0, "red \\x1b]0;title\\x07\nnext\nthe end\n")
     assert "  | red \\x1b]0;title\\x07\n" in command.run("show", "m-1").out
     assert command.run("logs", "m-1", "--json").json_lines()[0]["output"].startswith("\x1b[31m")
+
+
+@pytest.mark.proof
+def test_8_15_more_output_than_fits_one_renewal_arrives_whole(database_url):
+    def handler(payload, claim):
+        handlers.log(claim.task_id * 200)
+        wait_for(lambda: queue.logs(claim.task_id))
+        handlers.log("the end")
+
+    with Queue.open(database_url, principal="shop") as queue:
+        task_ids = [queue.send("default", {}, max_attempts=1).task_id for _ in range(8)]
+        Worker(queue, handler, slots=8).run(drain=True)
+        assert all(queue.logs(task_id).output == f"{task_id * 200}\nthe end\n" for task_id in task_ids)
 
 
 def test_8_15_a_report_counts_once_and_only_under_a_valid_claim(remote, api, token):
