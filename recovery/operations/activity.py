@@ -56,7 +56,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     """Return the last `count` intervals. Expired tasks and those at the hop limit count as failed."""
     tasks = settings.tables.tasks
     ends = [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
-    now, first, last = Repository(connection, settings).execute(sa.select(NOW, *ends)).one()
+    now, first, last = Repository(connection, settings).fetch(sa.select(NOW.label("now"), *ends))[0]
     start = (now // interval_seconds + 1 - count) * interval_seconds
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)

@@ -12,6 +12,7 @@ from typing import Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.overview import QUESTIONS
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
 from recovery.repositories.callers import CallerRepository
@@ -48,7 +49,8 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     yield from _data(connection, settings)
     yield from _unswept(connection, settings)
     for concern in overview(connection, settings).attention:
-        yield Finding("warning", concern.sentence, concern.command)
+        if concern.kind != QUESTIONS:  # They are no fault, and monitoring reads the exit code.
+            yield Finding("warning", concern.sentence, concern.command)
 
 
 def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:

@@ -21,6 +21,7 @@ def test_11_13_an_answer_is_the_result_of_its_question(queue, unchanged):
     task_id = started(queue, asks)
     (question,) = queue.questions("boss")
     assert queue.questions("nobody") == []
+    assert not any("question" in finding.sentence for finding in queue.doctor())
     assert (question.caller, question.payload) == (task_id, {"question": "Publish?", "choices": ["yes", "no"]})
     for target, answer, error in [
         (question.task_id, "Yes", WrongState),
