@@ -21,6 +21,7 @@ from recovery.http.service import Service, may_answer
 from recovery.http.views import texts
 from recovery.http.views.forms import form_token
 from recovery.model.labels import label
+from recovery.model.logs import without_colours
 from recovery.model.messages import Access, Task
 from recovery.model.options import describe_options
 from recovery.model.states import RUNNING
@@ -63,6 +64,7 @@ def _templates() -> Environment:
         "pause": pause_text,
         "prose_and_json": texts.prose_and_json,
         "step_lines": step_lines,
+        "without_colours": without_colours,
         "span": texts.span,
     }
     return templates
@@ -99,7 +101,7 @@ class Site:
         return {"requests": await self.service.requests_of(tasks, access), "logs": logs}
 
     async def read(self, operation: Callable[..., R], *arguments: Any) -> R:
-        """Run a function of `recovery.operations` that only the page needs."""
+        """Run a query that only the page needs. `operation` gets a connection and the settings first."""
         queue = self.service.queue
         return await self.service.call(
             lambda: queue._runner.read(lambda connection: operation(connection, queue.settings, *arguments))
