@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test proof torture hosts check reference format bench bench-peers baselines lock wheel clean FORCE
+.PHONY: help setup demo test proof torture hosts check reference screenshots format bench bench-peers baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -82,6 +82,9 @@ check: setup ## check style, types and imports
 
 reference: setup ## remake the generated pages of docs/
 	$(BIN)/python -m tests.reference
+
+screenshots: setup ## remake the pictures of the web page in docs/ (needs Chromium)
+	$(BIN)/python -m tests.reference.screenshots
 
 format: setup ## format the code
 	$(BIN)/ruff check --fix

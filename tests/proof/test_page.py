@@ -1,41 +1,64 @@
 """The page for people, in a real browser: a person presses every button, and axe looks at every page."""
 
 import re
-from shutil import which
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
-from recovery import Queue
+from recovery import Message, Queue, handlers
+from recovery.testing import run_claimable
+from tests.plugins.browser import chromium
 from tests.plugins.commands import line, on_sqlite, wait_for
-from tests.plugins.service import Api
+from tests.plugins.service import Api, ApiInThread
+from tests.plugins.steps import Firm, started
 
 pytestmark = pytest.mark.proof
+at_both_widths = pytest.mark.parametrize("page", [1200, 390], indirect=True)
+HOSTILE = "</textarea></pre><img src=x onerror=alert(1)><button>yes</button>\u202e" + "W" * 150
+CUT_OFF = """[...document.querySelectorAll("body *:not(svg *, thead, thead *, .unseen)")].filter((box) =>
+    box.checkVisibility() && (box.getBoundingClientRect().right > innerWidth + 1
+    || (!box.matches("input, select") && box.clientWidth && box.scrollWidth > box.clientWidth + 1))
+).map((box) => box.outerHTML.slice(0, 100))"""
 
 
 @pytest.fixture
-def page():
+def page(request):
     """A new tab."""
-    program = which("chromium") or which("google-chrome")
-    assert program, "Install Chromium. On Debian: apt-get install chromium"
-    with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=program, args=["--no-sandbox"])
-        tab = browser.new_page()
+    with chromium() as browser:
+        tab = browser.new_page(viewport={"width": getattr(request, "param", 1200), "height": 800}, has_touch=True)
+        expect.set_options(timeout=30_000)
         tab.errors = []
         tab.on("pageerror", tab.errors.append)
         tab.on("console", lambda message: tab.errors.append(message.text) if message.type == "error" else None)
         yield tab
         assert tab.errors == []
-        browser.close()
+
+
+@pytest.fixture
+def firm(page, database_url):
+    """The queue of the principal `firm`. The tab is at the overview, and `boss` has signed in by the link."""
+    with ApiInThread(database_url) as api, Queue.open(database_url, principal="firm") as queue:
+        page.goto(api.url + api.pages.link("boss"))
+        yield queue
+        page.goto("about:blank")
+
+
+def refreshed(page):
+    """Wait until the page has dealt with its next update."""
+    page.evaluate("new Promise((done) => document.addEventListener('htmx:afterRequest', () => done()))")
 
 
 def look(page):
-    """Let axe look at a page, on a desk and on a phone, by day and by night."""
+    """Let axe look at a page, on a desk and on a phone, by day and by night. Nothing may be cut off."""
+    size = page.viewport_size
     for width, scheme in ((1200, "light"), (390, "dark")):
         page.set_viewport_size({"width": width, "height": 800})
         page.emulate_media(color_scheme=scheme)
-        assert [found["id"] for found in Axe().run(page).response["violations"]] == []
+        assert [(found["id"], found["nodes"][0]["html"]) for found in Axe().run(page).response["violations"]] == []
+        assert page.evaluate(CUT_OFF) == []
+    page.set_viewport_size(size)
 
 
 def press(page, button, why=None):
@@ -70,7 +93,7 @@ def test_a_person_presses_every_button(command, page):
         expect(page.get_by_role("heading", name=re.compile(r"^first .*\(retry\)$"))).to_be_visible()
         look(page)
         assert "it was the network" in str(queue.explain(failed))
-        page.get_by_label("Message id").fill("second")
+        page.get_by_label("Search by message id").fill("second")
         page.get_by_role("button", name="Search").click()
         page.get_by_role("link", name="second").click()
         press(page, "Cancel")
@@ -85,3 +108,121 @@ def test_a_person_presses_every_button(command, page):
     page.get_by_role("button", name="Sign out").click()
     expect(page.get_by_label("Token")).to_be_visible()
     look(page)
+
+
+def in_thread(function, *arguments):
+    """Playwright runs an event loop in the main thread, so a worker needs another."""
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+def tap(page, role, name):
+    page.get_by_role(role, name=name, exact=True).first.tap()
+
+
+@on_sqlite
+@at_both_widths
+def test_a_request_from_the_form_to_the_approval(page, firm):
+    team = Firm()
+    team.broken.add("page")
+    tap(page, "link", "Send")
+    page.get_by_label("Queue").fill("release")
+    page.get_by_label("Task").fill('{"name": "2.0"}')
+    page.get_by_label("JSON payload").check()
+    page.get_by_label("Message id (optional)").fill("release-2.0")
+    look(page)
+    page.get_by_role("button", name="Send as boss").dblclick()
+    expect(page.get_by_role("heading", name="release-2.0")).to_be_visible()
+    in_thread(run_claimable, firm, team.app)
+    team.broken.clear()
+    page.get_by_text("Run again", exact=True).tap()
+    page.get_by_label("From the start").check()
+    refreshed(page)
+    look(page)
+    tap(page, "button", "Run again now")
+    expect(page.get_by_role("heading", name="release-2.0 (retry)")).to_be_visible()
+    in_thread(run_claimable, firm, team.app)
+    tap(page, "link", "Overview")
+    tap(page, "link", "Last day")
+    expect(page.get_by_role("img", name="Done and failed tasks per half hour")).to_be_visible()
+    expect(page.get_by_role("article")).to_contain_text("firm asks boss For the request release-2.0")
+    expect(page.get_by_role("button", name="yes")).to_be_in_viewport()
+    assert page.get_by_role("button", name="yes").bounding_box()["height"] >= 44
+    tap(page, "button", "yes")
+    expect(page.get_by_role("heading", name="boss answered at")).to_be_visible()
+    in_thread(run_claimable, firm, team.app)
+    expect(page.locator(".tree")).to_contain_text("done publish")
+    look(page)
+    assert team.effects == ["plan", "api", "plan", "api", "page", "publish"]
+
+
+@on_sqlite
+@at_both_widths
+def test_updates_move_no_button_and_lose_no_text(page, firm):
+    """Hostile text in a question, a choice, progress and output stays text."""
+
+    def ask_freely(payload, task):
+        handlers.progress(HOSTILE, 0.5)
+        handlers.log("\x1b[32mpassed\x1b[0m\n" * 99 + HOSTILE)
+        return task.ask("boss", HOSTILE)
+
+    first = in_thread(started, firm, lambda payload, task: task.ask("boss", "First?", choices=[HOSTILE[:99], "no"]))
+    second = in_thread(started, firm, ask_freely)
+    firm.add_schedule("nightly", "0 2 29 2 *", Message("code", {}))
+    expect(page.get_by_role("table", name="Schedules")).to_be_visible()
+    field, question = page.get_by_label("Your answer"), firm.questions()[1]
+    field.fill("two\nlines")
+    look(page)
+    place = field.bounding_box()
+    firm.cancel(first)
+    expect(page.get_by_role("button", name="no", exact=True)).to_be_disabled()
+    expect(field).to_be_focused()
+    assert field.bounding_box() == place
+    assert page.locator("img, blockquote *").count() == 0
+    tap(page, "button", "Answer")
+    wait_for(lambda: firm.task(question.task_id).result == "two\nlines")
+    page.locator(f"#b-{second}").tap()
+    expect(page.locator("#output")).to_contain_text("<button>yes</button>\\u202e")
+    expect(page.locator("#output")).to_contain_text("passed passed")
+    page.evaluate("output.scrollTop = -200")  # It is counted from the end.
+    refreshed(page)
+    assert page.evaluate("output.scrollTop") == -200
+    look(page)
+    child = firm.send("other", {"prompt": HOSTILE}, parent=firm.claim("w", ["request"])).task_id
+    page.get_by_text("Cancel", exact=True).tap()
+    page.get_by_label("Also cancel").check()
+    tap(page, "button", "Cancel now")
+    wait_for(lambda: firm.task(child).state == "cancelled")
+
+
+@on_sqlite
+@at_both_widths
+def test_all_tasks_of_a_filter(page, firm):
+    """More than one batch, which the page goes through by itself."""
+    firm.send_all([Message("code", {"prompt": HOSTILE}, deadline=1)] * 410)
+    tap(page, "link", "Tasks")
+    page.get_by_label("State").select_option("expired")
+    page.get_by_text("More filters").tap()
+    page.get_by_label("From", exact=True).fill("firm")
+    tap(page, "button", "Show")
+    tap(page, "link", "Retry all…")
+    page.get_by_label("Why (").fill("too late")
+    look(page)
+    tap(page, "button", "Retry 410 tasks")
+    expect(page.get_by_role("heading")).to_have_text("410 tasks retried")
+    look(page)
+    tap(page, "link", "Overview")
+    tap(page, "link", "code")
+    tap(page, "link", "Cancel all open…")
+    tap(page, "button", "Cancel 410 tasks")
+    expect(page.get_by_role("heading")).to_have_text("410 tasks cancelled")
+    assert firm.counts().ended["cancelled"] == 410
+
+
+@on_sqlite
+def test_the_page_says_when_it_is_out_of_date(page, firm):
+    page.context.set_offline(True)
+    expect(page.get_by_role("alert")).to_contain_text("out of date")
+    page.context.set_offline(False)
+    expect(page.get_by_role("alert")).to_be_hidden()
+    page.errors.clear()
