@@ -43,8 +43,8 @@ def choices(folder):
     return [answer["outcome"].get("optionId", "cancelled") for answer in heard(folder, None)]
 
 
-def test_the_last_message_is_the_answer_and_only_allowed_kinds_get_permission(queue, tmp_path):
-    """No permission is given for always, and a long answer arrives whole."""
+def test_15_4_only_allowed_kinds_get_permission(queue, tmp_path):
+    """No permission is given for always, and the last message arrives whole as the answer."""
     text = "好\u2028\n" * 20_000
     task = work(
         queue,
@@ -86,7 +86,7 @@ CODEX_FAILS = ["update", "session_info_update", {"_meta": {"codex": {"threadStat
         slow([["die_once", True]], "pending", 1, "exit code 137"),
     ],
 )
-def test_the_stop_reason_is_the_outcome(queue, steps, state, attempts, words):
+def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, words):
     task = work(queue, *steps)
     assert (task.state, task.attempts) == (state, attempts)
     assert words in (task.reason or task.last_error)
@@ -102,7 +102,7 @@ def test_the_stop_reason_is_the_outcome(queue, steps, state, attempts, words):
         slow({"program": [*AGENT, "no-tools"], "sends_to": ["review"]}, "could not start an MCP server"),
     ],
 )
-def test_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
+def test_15_3_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
     task = work(queue, ["say", "fine"], **options)
     assert (task.state, task.attempts) == ("pending", 0)
     assert words in task.last_error
@@ -112,7 +112,7 @@ def test_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
     ("quirk", "loads", "resumes", "sessions"),
     [("", 1, 0, 1), slow("resumes", 0, 1, 1), slow("forgets", 1, 0, 2), slow("cannot-load", 0, 0, 2)],
 )
-def test_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads, resumes, sessions):
+def test_15_5_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads, resumes, sessions):
     """Its history is no part of the answer. If it is gone, the same attempt starts a new one."""
     task = work(queue, ["die_once"], ["say", "fine"], program=[*AGENT, quirk], attempts=2)
     assert task.result == {"answer": "fine"}
@@ -120,7 +120,7 @@ def test_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads, resu
     assert len({prompt["sessionId"] for prompt in heard(tmp_path, "session/prompt")}) == sessions
 
 
-def test_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_path):
+def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_path):
     """A command that is named like one of them gets none."""
     task = work(
         queue,
@@ -159,7 +159,7 @@ def working(command, *steps):
 
 
 @pytest.mark.proof
-def test_a_cancel_reaches_the_agent(command):
+def test_15_7_a_cancel_reaches_the_agent(command):
     worker, _ = working(command, ["wait_for_cancel"])
     with Queue.open(command.url) as queue:
         assert command.run("cancel", queue.tasks()[0].task_id).code == 0
@@ -168,7 +168,7 @@ def test_a_cancel_reaches_the_agent(command):
 
 
 @pytest.mark.proof
-def test_the_agent_outlives_its_worker(command):
+def test_15_1_the_agent_outlives_its_worker(command):
     """It still gets permissions, and the next worker stores its answer."""
     os.mkfifo(command.folder / "go")
     worker, arguments = working(command, ["wait_for_pipe"], ["ask", "edit", "cart.js"], ["say", "fine"])
@@ -177,3 +177,16 @@ def test_the_agent_outlives_its_worker(command):
     (command.folder / "go").write_text("")
     assert command.run(*arguments).out.startswith("done")
     assert (len(heard(command.folder, "session/prompt")), choices(command.folder)) == (1, ["allow_once"])
+
+
+@pytest.mark.proof
+def test_it_asks_a_person_and_goes_on_in_the_same_session(queue, tmp_path):
+    """Meanwhile the task's log shows what it has done."""
+    question = ["tool", "ask_person", {"person": "boss", "question": "Which colour?"}]
+    task = work(queue, ["ask", "execute", "npm test"], question, ["say", "I wait."], asks=["boss"])
+    assert task.state == "suspended"
+    assert "[execute] npm test\n[denied] npm test\nI wait." in queue.logs(task.task_id).output
+    queue.answer(queue.questions()[0].task_id, "turquoise", by="boss")
+    Worker(queue, AgentHandler(queue, "acp", AGENT, asks=["boss"])).run(once=True)
+    assert "turquoise" in queue.task(task.task_id).result["answer"]
+    assert [len(load["mcpServers"]) for load in heard(tmp_path, "session/load")] == [1]
