@@ -209,15 +209,15 @@ class Trial:
 
     def answers(self) -> str:
         """Whether it works on a task, and gives the answer."""
-        task_id = self.send(self.host.run("echo 1 > answered"), {"say": "all done"})
+        task_id = self.send(self.host.run("echo 1 >> answered; sleep 0.7"), {"say": "all done"})
         started_at = time.monotonic()
         self.recovery(*self.worker("--once"))
         self.turn_seconds = time.monotonic() - started_at
         task = self.task(task_id)
-        good = (
-            task["result"] and task["result"]["answer"] == "all done" and (self.folder / "work" / "answered").exists()
-        )
-        return "yes" if good else f"NO: {task['last_error']}"
+        effects = self.folder / "work" / "answered"
+        count = len(effects.read_text().split()) if effects.exists() else 0
+        good = task["result"] and task["result"]["answer"] == "all done" and count == 1
+        return "yes" if good else f"NO: {count} effects, {task['last_error']}"
 
     def hands_on(self) -> str:
         """Whether it can send to the queue that its user has named, and to no other."""
@@ -250,7 +250,7 @@ class Trial:
                 self.command(*self.worker()), cwd=self.folder / "work", env=self.environment,
                 stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             )  # fmt: skip
-            time.sleep(random.uniform(0.3, 1.0) * (self.turn_seconds + 0.7))
+            time.sleep(random.uniform(0.3, 1.0) * self.turn_seconds)
             worker.kill()
             worker.wait()
             for process_id in self.processes() if with_agent else ():

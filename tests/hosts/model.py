@@ -36,6 +36,8 @@ def texts(content: Any) -> str:
 
 def next_step(body: dict[str, Any]) -> dict[str, Any]:
     """Find the last script in a conversation, and the step that is next."""
+    if "generate a very short title" in texts(body.get("input")):  # codex-acp quotes the script in a second thread.
+        return {"say": '{"title": "A script"}'}
     steps: list[dict[str, Any]] = [{"say": "There is no script."}]
     done = 0
     for message in body.get("input") or body.get("messages") or []:
