@@ -28,6 +28,7 @@ from recovery.model.steps import CALL_PREFIX
 from recovery.model.suggestions import in_quotes, suggested
 from recovery.repositories.inbox import THEN_PREFIX
 from recovery.storage.settings import is_service
+from recovery.storage.urls import read_url
 from recovery.worker import FAILURES_MAX, Outcome, Worker, metrics, reloading
 from recovery.worker.attempt import Kind
 from recovery.worker.ledger import LEDGER_BYTES, Ledger, endings_after_death
@@ -78,10 +79,16 @@ class Team:
         return jobs
 
     def check(self, imports: Sequence[str], metrics_address: str | None) -> None:
-        """Raise what a worker would raise at its start. A service may not be up yet, so then only import."""
+        """Raise what a worker would raise at its start. A service may not be up yet, and is not called."""
         if metrics_address is not None:
             metrics.check(metrics_address)
         if is_service(self.url):
+            from recovery.remote.client import Client
+
+            for name, value in (self.settings | {"table_prefix": self.table_prefix}).items():
+                if value and name != "principal":
+                    raise Misconfigured(f"{name} is a setting of the service. Leave it out for a worker with a token.")
+            Client(read_url(self.url)).close()  # It reads the token.
             for name in imports:
                 handlers.load(name)
             return

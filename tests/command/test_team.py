@@ -68,11 +68,13 @@ def test_what_cannot_start_starts_and_stores_nothing(command):
         '[b]\nprogram = ["cat"]\nqueue = ""': "[b] queue: ",
         '[b]\nprogram = ["cat"]\nmetrics = "soon"': "[b] metrics: ",
         '[b]\nagent = "claude"\ninstructions = "missing.md"': "[b] instructions: ",
+        '[b]\nprogram = ["cat"]\nurl = "http://127.0.0.1:PORT"': "RECOVERY_TOKEN",
+        '[b]\nprogram = ["cat"]\nurl = "http://127.0.0.1:PORT"\nmax-hops = 3': "[b] max-hops: ",
         "[b]": "with `program`",
         '[schedule.b]\nas = "me"\ncron = "0 25 * * *"': "[schedule.b] cron: ",
-        '[deliver.b]\nto = "b=http://127.0.0.1:1/"\nsecret-file = "missing"': "`secret-file`",
+        '[deliver.b]\nto = "b=http://127.0.0.1:PORT/"\nsecret-file = "missing"': "`secret-file`",
     }.items():
-        assert expected in refusal(command, f"serve = false\n{GOOD}{SCHEDULE}{text}")
+        assert expected in refusal(command, f"serve = false\n{GOOD}{SCHEDULE}{text}".replace("PORT", str(free_port())))
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert "`port`" in refusal(command, f"{GOOD}{SCHEDULE}[serve]\nport = {taken.getsockname()[1]}")
     with Queue.open(command.url) as queue:
@@ -132,3 +134,14 @@ def test_the_demo_asks_one_question_and_cleans_up(command):
     demo.send_signal(signal.SIGINT)
     assert command.end(demo).code == 130
     assert not Path(url.removeprefix("sqlite:///")).parent.exists()
+
+
+@pytest.mark.proof
+def test_a_member_with_a_token_works_through_the_teams_service(command):
+    port, (task_id,) = free_port(), command.send(commands.line("m-1"))
+    with Queue.open(command.url) as queue:
+        (command.folder / "token").write_text(queue.create_token("far", works_on=["default"]))
+        environment = f'env = {{ RECOVERY_URL = "http://127.0.0.1:{port}", RECOVERY_TOKEN_FILE = "token" }}'
+        (command.folder / "team.toml").write_text(f"lease-seconds = 30\n{GOOD}{environment}")
+        command.start("up", "team.toml", "--port", port)
+        assert queue.wait(task_id, 60).owner.startswith("http:far/good@")

@@ -16,6 +16,7 @@ import typer
 
 from recovery.cli.app import load_command
 from recovery.errors import Misconfigured, RecoveryError
+from recovery.storage.settings import is_service
 
 WORK, SERVE, DELIVER, SCHEDULE, WEBHOOK = "work", "serve", "deliver", "schedule", "webhook"
 STORED: Final = {SCHEDULE: "add", WEBHOOK: "create"}
@@ -63,7 +64,10 @@ class Member:
         """Turn the table into arguments, with those other keys that the command has. Raises Misconfigured."""
         parameters = parameters_of(self.kind)
         options, positional = [], [self.name] if self.kind in STORED else []
-        for key, value in (defaults | self._own_keys() | overrides).items():
+        own = self._own_keys()
+        if is_service(own.get("url", "")):  # The shared settings reach this member through the service.
+            defaults = {key: value for key, value in defaults.items() if key not in parameters_of(SERVE)}
+        for key, value in (defaults | own | overrides).items():
             if key not in parameters:
                 continue
             try:
@@ -92,6 +96,8 @@ class Member:
         if not isinstance(environment, dict) or not all(map(_is_variable, environment.items())):
             raise Misconfigured(f'{self.place} {ENVIRONMENT}: It must be a table of strings, like {{ NAME = "text" }}.')
         self.environment = environment
+        if "RECOVERY_URL" in environment:  # Otherwise the team's URL would win, as an option does.
+            own.setdefault("url", environment["RECOVERY_URL"])
         return own
 
     def run(self, *options: str) -> int:
@@ -122,7 +128,8 @@ class Member:
         named = [
             key for key, _, path in options if len(path) > 1 and path in sentence and parameters[key].metavar in PATHS
         ]
-        return named or [key for key in WORK_KEYS if key in self.table]
+        is_about_url = re.search(r"\b(URL|token|RECOVERY_TOKEN_FILE|tables)\b", sentence)
+        return named or [key for key in (["url"] if is_about_url else WORK_KEYS) if key in self.table]
 
     def _mistake(self, keys: list[str], sentence: str) -> Misconfigured:
         sentence = sentence.replace("after --.", "with --program.")
