@@ -44,11 +44,12 @@ from recovery.testing import History
 from recovery.testing.recording import RecordedQueue, RecordedReceiver
 
 from .faults import FaultLog, exit_at_a_commit, shift_clock
+from .people import REQUESTS, attend
 
 SENDER = "torture"
 AUTH = AuthContext(SENDER)
 QUEUES = ("default", "shared")
-COMMAND_QUEUES = ("shared", "commands")
+COMMAND_QUEUES = ("shared", REQUESTS)
 """Those of `recovery work`. It competes with the hand-written workers for one of them."""
 LEASE_SECONDS = 1.0
 SETTINGS: dict[str, Any] = {
@@ -101,7 +102,7 @@ def send(actor: Actor) -> None:
     if number % 20 == 0:
         while backlog(queue.queue) > OPEN_MAX:
             time.sleep(0.2)
-    envelope = message(f"{actor.name}:{number}", chance, chance.choice(("default", *QUEUES)))
+    envelope = message(f"{actor.name}:{number}", chance, chance.choice(("default", *QUEUES, REQUESTS)))
     ack = until_answered(queue.receive, envelope, AUTH)
     habit = chance.random()
     if habit < 0.1:
@@ -111,7 +112,7 @@ def send(actor: Actor) -> None:
     elif habit < 0.2:
         queue.cancel(ack.task_id)
     elif habit < 0.25:
-        more = [message(f"{actor.name}:{number}:{position}", chance, "commands") for position in range(BURST)]
+        more = [message(f"{actor.name}:{number}:{position}", chance, REQUESTS) for position in range(BURST)]
         until_answered(queue.receive_all, [envelope, *more], AUTH)
     time.sleep(chance.uniform(0, 0.15))
 
@@ -123,16 +124,21 @@ def backlog(queue: Queue) -> int:
 
 
 def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
-    """A message of its own size and priority. A few expire within seconds."""
+    """A message of its own size and priority. A few expire within seconds, some have a key, and some take steps."""
     seconds = chance.uniform(0.5, 3) if chance.random() < 0.05 else 3600
+    # Keys come and go, because a holder in its backoff can block one for the rest of the run.
+    key = f"{true_time() // 3:.0f}-{chance.randrange(2)}" if chance.random() < 0.3 else None
+    takes_steps = queue == REQUESTS and chance.random() < 0.25
     return Envelope(
         message_id=message_id,
         sender=SENDER,
-        payload={"message": message_id, "text": "é" * chance.randrange(500)},
+        payload={"message": message_id, "text": "é" * chance.randrange(500), "takes_steps": takes_steps},
         deadline=true_time() + seconds,
         max_attempts=chance.choice((1, 3, 10)),
         queue=queue,
-        priority=chance.randrange(3),
+        priority=3 if takes_steps else chance.randrange(3),
+        key=key,
+        if_open=key and chance.choice((None, None, None, "skip", "replace")),
     )
 
 
@@ -237,6 +243,7 @@ def accept(actor: Actor) -> None:
 
 def keep(actor: Actor) -> None:
     """Do what a scheduler and a curious person do."""
+    actor.subject.inspect()
     actor.subject.reconcile()
 
     def look() -> None:
@@ -254,6 +261,7 @@ STEPS: dict[str, tuple[Callable[[Actor], None], int]] = {
     "dispatcher": (deliver, 3),
     "receiver": (accept, 2),
     "keeper": (keep, 1),
+    "person": (attend, 2),
 }
 """What each role repeats, and in how many threads."""
 

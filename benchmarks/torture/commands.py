@@ -16,13 +16,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from recovery import Claim
+from recovery import Claim, Message
 from recovery.cli.app import load_command, main
 from recovery.handlers import Permanent
 from recovery.testing import History
-from recovery.testing.recording import record_result
+from recovery.testing.recording import record_result, record_step
 
 from .actors import COMMAND_QUEUES, LEASE_SECONDS, Plan, result
+from .people import PERSON, REQUESTS
 
 SLOTS = {"threads": 4, "coroutines": 20}
 """By the name of the handler."""
@@ -41,7 +42,7 @@ def live(plan: Plan, role: str, name: str) -> None:
     for stream in (1, 2):
         os.dup2(sys.stdout.fileno(), stream)
     _stop_with_parent()
-    options = [f"--handler={__name__}:{role}", f"--slots={SLOTS[role]}", f"--owner={name}"]
+    options = [f"--handler={__name__}:{role}", f"--slots={SLOTS[role]}", f"--owner={name}", f"--as={role}"]
     options += [f"--table-prefix={plan.prefix}", f"--lease-seconds={LEASE_SECONDS}", "--grace=0.5"]
     options += [f"--queue={queue}" for queue in COMMAND_QUEUES]
     os.environ.update({"RECOVERY_URL": plan.url, STEM_VARIABLE: str(plan.folder / name)})
@@ -61,18 +62,43 @@ def _stop_with_parent() -> None:
     signal.setitimer(signal.ITIMER_REAL, 1, 1)
 
 
-def threads(_payload: Any, claim: Claim) -> Any:
+def threads(payload: Any, claim: Claim, task: Any) -> Any:
     """A plain handler."""
     answer = _begin(claim)
+    for number, (name, *arguments) in enumerate(_steps(payload), 1):
+        _record(claim, number, name, getattr(task, name)(*arguments))
     time.sleep(_duration_seconds())
     return answer
 
 
-async def coroutines(_payload: Any, claim: Claim) -> Any:
+async def coroutines(payload: Any, claim: Claim, task: Any) -> Any:
     """The same as a coroutine."""
     answer = _begin(claim)
+    for number, (name, *arguments) in enumerate(_steps(payload), 1):
+        _record(claim, number, name, await getattr(task, name)(*arguments))
     await asyncio.sleep(_duration_seconds())
     return answer
+
+
+def _steps(payload: Any) -> list[tuple[Any, ...]]:
+    """The method and arguments of each step, the same in every run. Some calls take steps of their own."""
+    if not payload.get("takes_steps"):
+        return []
+    chance = random.Random(payload["message"])
+    calls = [Message(queue, {}, priority=3) for queue in ("default", "default", "shared")]
+    if chance.random() < 0.2:
+        calls.append(Message(REQUESTS, {"message": f"{payload['message']}+", "takes_steps": True}, priority=3))
+    waits: list[tuple[Any, ...]] = [("call_all", calls), chance.choice([("ask", PERSON, "Go on?"), ("sleep", 0.1)])]
+    return [("once", _draw), *chance.sample(waits, 2)]
+
+
+def _draw() -> float:
+    return random.random()
+
+
+def _record(claim: Claim, number: int, name: str, returned: Any) -> None:
+    if name != "sleep":
+        record_step(_history(), claim, number, *(returned if name == "call_all" else [returned]))
 
 
 def _duration_seconds() -> float:

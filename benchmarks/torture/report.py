@@ -11,6 +11,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from recovery.testing.evidence import Evidence
+
 from ..measure import say
 from .run import Outcome
 
@@ -44,6 +46,7 @@ def facts(outcome: Outcome) -> dict[str, Any]:
         "tasks": Counter(row["state"] for row in run.queue.tasks),
         "replies": Counter(row["state"] for row in run.queue.outbox),
         "done_by_recovery_work": sum(calls[0].name == "handle" for calls in run.requests.values()),
+        "waiting": _waiting(run),
         "lost": len(acknowledged - run.task_by_id.keys()),
         "extra_effects": sum(
             count - (name.removeprefix("reply:") in run.reply_by_task) for name, count in run.effect_counts.items()
@@ -60,6 +63,16 @@ def facts(outcome: Outcome) -> dict[str, Any]:
         "findings": [str(violation) for violation in outcome.violations[:FINDINGS_MAX]],
         "not_checked": list(outcome.verdict.not_run),
         "not_done": [label for kind, (_, label) in FAULTS.items() if all(event.kind != kind for event in events)],
+    }
+
+
+def _waiting(run: Evidence) -> dict[str, int]:
+    """How much of the run was work that waits."""
+    return {
+        "calls": sum(task["caller"] is not None for task in run.queue.tasks),
+        "answers": len(list(run.answered("answer"))),
+        "retries": sum(not call.answered["duplicate"] for call in run.answered("retry")),
+        "keys passed on": sum((task["key_taken_at"] or 0) > task["received_at"] for task in run.queue.tasks),
     }
 
 
@@ -81,6 +94,7 @@ def text(report: Mapping[str, Any]) -> str:
         "calls: {operations:,} ended, {fenced:,} fenced, {unknown:,} with an unknown outcome".format_map(report),
         "messages: {acknowledged:,} acknowledged, {done_by_recovery_work:,} done by `recovery work`".format_map(report),
         "tasks: " + _listed(report["tasks"]),
+        "work that waits: " + _listed(report["waiting"]),
         "replies: " + _listed(report["replies"]),
         *(f"not checked: {subject}" for subject in report["not_checked"]),
         "lost {lost}, extra effects {extra_effects}, violations {violations}".format_map(report),

@@ -15,7 +15,7 @@ from multiprocessing.connection import Listener
 from multiprocessing.context import ForkProcess
 from pathlib import Path
 
-from recovery import RecoveryError
+from recovery import RecoveryError, WrongState
 from recovery.testing import History, Place, Verdict, Violation, check, in_folder, read_histories
 from recovery.testing.recording import RecordedQueue
 
@@ -23,9 +23,19 @@ from ..databases import Database, Tables
 from ..measure import say
 from . import actors, commands
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
+from .people import PERSON
 from .proxy import losing_answers
 
-CAST = {"sender": 2, "worker": 2, "threads": 1, "coroutines": 1, "dispatcher": 2, "receiver": 2, "keeper": 1}
+CAST = {
+    "sender": 2,
+    "worker": 2,
+    "threads": 1,
+    "coroutines": 1,
+    "dispatcher": 2,
+    "receiver": 2,
+    "keeper": 1,
+    "person": 1,
+}
 """How many processes of each role there are at a time."""
 FROZEN_SECONDS = actors.LEASE_SECONDS * 1.3
 START_SECONDS = 120.0
@@ -93,6 +103,7 @@ class Member:
     process: ForkProcess = field(default_factory=ForkProcess)
     started: int = 0
     frozen_until: float = 0.0
+    was_told_to_stop: bool = False
 
     @property
     def name(self) -> str:
@@ -149,9 +160,12 @@ class Company:
                 member.frozen_until = 0
                 self._signal(member, signal.SIGCONT)
             if has_ended:
-                if (code := member.process.exitcode) not in (None, 0, -signal.SIGKILL, -signal.SIGTERM):
+                # A worker that has to stop during an outage says so with the exit code 2.
+                stopped = (-signal.SIGTERM, 2) if member.was_told_to_stop else ()
+                if (code := member.process.exitcode) not in (None, 0, -signal.SIGKILL, *stopped):
                     (self._plan.folder / f"{member.name}.error").write_text(f"it ended with exit code {code}")
                 member.started += 1
+                member.was_told_to_stop = False
                 live = commands.live if member.role in commands.SLOTS else actors.live
                 member.process = fork(partial(live, self._plan, member.role, member.name))
 
@@ -174,6 +188,7 @@ class Company:
         if member.role not in commands.SLOTS or variant < 0.3:
             self._signal(member, signal.SIGKILL)
         elif variant < 0.5:
+            member.was_told_to_stop = True
             member.process.terminate()
         else:
             self._signal_handlers(member.name, signal.SIGKILL)
@@ -215,6 +230,11 @@ def _drain(tables: Tables, queue: RecordedQueue, receiver: object) -> None:
             connection.exec_driver_sql(f"UPDATE {tables.prefix}tasks SET available_at = received_at WHERE {waiting}")
         while claims := queue.claim("drain", 100, sorted({*actors.QUEUES, *actors.COMMAND_QUEUES})):
             queue.finish_batch([(claim, actors.result(claim)) for claim in claims])
+        for question in queue.queue.questions():
+            with contextlib.suppress(WrongState):  # It has just expired.
+                queue.answer(question.task_id, "at last", PERSON)
+        queue.inspect()
+        queue.reconcile()
         while queue.dispatch_once(receiver, "drain"):
             until = time.monotonic() + DRAIN_SECONDS
         time.sleep(0.1)

@@ -8,12 +8,14 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
 
-from recovery.testing import rules
+from recovery.testing import rules, waiting_rules
 from recovery.testing.evidence import FINISHING, GIVING_UP, MAX_HOPS, Evidence, Violation
 from recovery.testing.history import UNKNOWN, Operation
 from recovery.testing.tables import Place, find_damage, read_queue, read_receiver
 
-RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType({rule.__name__.replace("_", " "): rule for rule in rules.ALL})
+RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
+    {rule.__name__.replace("_", " "): rule for rule in (*rules.ALL, *waiting_rules.ALL)}
+)
 """Every rule by the name that its violations have. Its docstring says what must be true."""
 
 
@@ -58,7 +60,7 @@ def check(
     damage = [find_damage(url) for url in {queue.url, receiver.url}]
     violations = judge(evidence)
     violations += [Violation("database is whole", "database", line) for lines in damage for line in lines or ()]
-    unknown = evidence.named("receive", "cancel", "accept", *FINISHING, *GIVING_UP, events=(UNKNOWN,))
+    unknown = evidence.named("receive", "cancel", "answer", "accept", *FINISHING, *GIVING_UP, events=(UNKNOWN,))
     stored = Counter(map(evidence.is_stored, unknown))
     not_run = ("the integrity of PostgreSQL's files (use pg_amcheck)",) if None in damage else ()
     return Verdict(tuple(violations), Resolved(stored[True], stored[False]), not_run, evidence)

@@ -23,6 +23,7 @@ MAX_HOPS: Final = 16
 CLAIMING: Final = ("claim", "finish_and_claim", "resume", "claim_reply")
 FINISHING: Final = ("finish", "finish_and_claim")
 GIVING_UP: Final = ("fail", "release", "settle")
+RETRY_PREFIX: Final = "recovery:retry:"
 NOT_REFUSED: Final = (OK, UNKNOWN)
 
 
@@ -139,11 +140,40 @@ class Evidence:
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
         """For each stored message, result and cancellation, the operations that asked for exactly that."""
         requests = defaultdict(list)
-        for call in self.named("receive", "cancel", "handle", *FINISHING):
+        for call in self.named("receive", "cancel", "answer", "handle", *FINISHING):
             if self.is_stored(call):
                 change = {"receive": "received", "cancel": "cancelled"}.get(call.name, "done")
                 requests[task_of(call), change].append(call)
+                if call.asked.get("if_open"):
+                    for task_id in self._cancelled_by(call):
+                        requests[task_id, "cancelled"].append(call)
         return dict(requests)
+
+    @cached_property
+    def _cancelled_for(self) -> defaultdict[str, list[str]]:
+        """The ids of cancelled tasks by their reason."""
+        task_ids = defaultdict(list)
+        for task_id, reply in self.reply_by_task.items():
+            if self.task_by_id.get(task_id, {}).get("state") == "cancelled":
+                task_ids[json.loads(reply["result"])].append(task_id)
+        return task_ids
+
+    def _cancelled_by(self, call: Operation) -> list[str]:
+        """The tasks that a message with `if_open` may have cancelled: unclaimed ones of its sender and key."""
+
+        def line(task_id: str) -> tuple[object, ...]:
+            task = self.task_by_id[task_id]
+            return self.message_by_id.get(task_id, {}).get("sender"), task["queue"], task["key"]
+
+        own = task_of(call)
+        others = [own] if call.asked["if_open"] == "skip" else self._cancelled_for[f"replaced by task {own}"]
+        return [other for other in others if line(other) == line(own) and self.task_by_id[other]["owner"] is None]
+
+    def with_retries(self, task_id: str) -> Iterator[Row]:
+        """A task, its retry, and so on (clause 5.8)."""
+        while task_id in self.task_by_id:
+            yield self.task_by_id[task_id]
+            task_id = digest([self.message_by_id.get(task_id, {}).get("sender"), RETRY_PREFIX + task_id])
 
     def is_stored(self, call: Operation) -> bool:
         """Whether the tables hold what an operation asked for."""
@@ -156,7 +186,9 @@ class Evidence:
         if call.name == "receive":
             return self._is_received(call)
         if call.name == "cancel":
-            return bool(task["state"] == "cancelled")
+            return any(row["state"] == "cancelled" for row in self.with_retries(task["task_id"]))
+        if call.name == "retry":
+            return any(row["task_id"] == call.answered.get("task_id") for row in self.with_retries(task["task_id"]))
         if call.name in GIVING_UP:
             return self.stored_claims.get(claim_key(call), {}).get("ended_at") is not None
         return self._is_finished(call, task)
@@ -172,6 +204,8 @@ class Evidence:
         reply = self.reply_by_task.get(task["task_id"])
         if reply is None or task["state"] != "done" or sha256(reply["result"]) != call.asked["result"]:
             return False
+        if call.name == "answer":
+            return bool(task["owner"] == call.asked["owner"])
         # A worker may resume its handler's claim, which raises the fence.
         resumes = max(0, task["resumes"]) if call.name == "handle" else 0
         return bool(task["owner"] == call.asked["owner"] and 0 <= task["fence"] - call.asked["fence"] <= resumes)

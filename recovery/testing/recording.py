@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
+from functools import partial
 from typing import Any, TypeVar
 
 from recovery.errors import CommitUnknown, Misconfigured
@@ -24,6 +25,8 @@ from recovery.queue.queue import Queue
 from recovery.queue.receiver import Receiver
 from recovery.testing.evidence import digest, sha256
 from recovery.testing.history import History, Pending
+from recovery.testing.tables import read_open_tasks
+from recovery.testing.waiting_rules import stranded
 
 R = TypeVar("R")
 
@@ -120,6 +123,18 @@ class RecordedQueue(Recorded):
             "cancel", lambda: self.queue.cancel(identity), lambda done: {"cancelled": done}, task_id=identity
         )
 
+    def retry(self, task_id: str) -> Ack:
+        return self.note("retry", lambda: self.queue.retry(task_id), asdict, task_id=task_id)
+
+    def answer(self, task_id: str, answer: str, by: str) -> None:
+        asked = {"task_id": task_id, "owner": by, "result": digest(answer)}
+        self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
+
+    def inspect(self) -> None:
+        """Record which tasks wait for nothing at this moment, before a sweep can mend that."""
+        read = partial(read_open_tasks, prefix=self.queue.settings.table_prefix)
+        self.note("inspect", lambda: self.queue._runner.read(read), lambda tasks: {"stranded": list(stranded(tasks))})
+
     def claim_reply(self, owner: str, limit: int = 1) -> list[Delivery]:
         def call() -> list[Delivery]:
             return [delivery] if (delivery := self.queue.claim_reply(owner)) else []
@@ -167,8 +182,14 @@ def record_result(history: History, claim: Claim, result: Any) -> None:
     history.invoke("handle", **_result(claim, result)).ok(**_granted([claim]))
 
 
+def record_step(history: History, claim: Claim, step: int, *results: Any) -> None:
+    """Record what a step has returned to a handler: one result, or those of `call_all`. Steps count from 1."""
+    history.invoke("step", task_id=claim.task_id, step=step).ok(results=list(map(digest, results)))
+
+
 def _message(envelope: Envelope, auth: AuthContext) -> dict[str, Any]:
-    return {"principal": auth.principal, "message_id": envelope.message_id, "payload": digest(envelope.payload)}
+    content = {"payload": digest(envelope.payload), "if_open": envelope.if_open}
+    return {"principal": auth.principal, "message_id": envelope.message_id, **content}
 
 
 def _identity(claim: Claim | Delivery) -> dict[str, Any]:

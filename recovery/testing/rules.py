@@ -15,6 +15,7 @@ from recovery.testing.evidence import (
     GIVING_UP,
     NOT_REFUSED,
     REPLY,
+    RETRY_PREFIX,
     TASK,
     ClaimKey,
     Evidence,
@@ -52,7 +53,9 @@ def task_has_inbox(run: Evidence) -> Findings:
     for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
         yield f"task {task_id}", "only one of message and task is stored"
     for task_id, message in run.message_by_id.items():
-        if task_id != digest([message["sender"], message["message_id"]]):
+        name = message["message_id"]  # That of a retry goes on after the old task's id.
+        name = name[: len(RETRY_PREFIX) + len(task_id)] if name.startswith(RETRY_PREFIX) else name
+        if task_id != digest([message["sender"], name]):
             yield f"task {task_id}", "this is not the id of its message"
 
 
@@ -181,11 +184,11 @@ def sent_has_one_effect(run: Evidence) -> Findings:
 
 
 def answered_is_recorded(run: Evidence) -> Findings:
-    """A confirmed claim, `finish`, `cancel` or `accept` is stored [3.4, 5.1, 5.6]."""
+    """A confirmed claim, `finish`, `cancel`, `retry`, `answer` or `accept` is stored [3.4, 5.1, 5.6]."""
     for grant in run.grants:
         if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner:
             yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
-    for call in run.answered(*FINISHING, "cancel", "accept"):
+    for call in run.answered(*FINISHING, "cancel", "retry", "answer", "accept"):
         if call.answered.get("cancelled", True) and not run.is_stored(call):
             yield call.asked.get("reply_id") or f"task {task_of(call)}", f"{call} is not stored"
 
@@ -203,7 +206,10 @@ def moves_are_asked_for(run: Evidence) -> Findings:
 def refused_changed_nothing(run: Evidence) -> Findings:
     """What was refused is not stored, unless another operation asked for the same."""
     for (task_id, change), calls in run.requests.items():
-        if all(call.event == FAIL for call in calls):
+        # A call is also cancelled with its caller, and a retry by the id of an earlier task.
+        is_indirect = change == "cancelled" and run.message_by_id.get(task_id, {}).get("root") is not None
+        is_stored = change in ("received", run.task_by_id[task_id]["state"])
+        if is_stored and not is_indirect and all(call.event == FAIL for call in calls):
             yield f"task {task_id}", f"it is {change}, although {calls[0]} was refused"
 
 
@@ -221,7 +227,8 @@ def unknown_is_one_of_two(run: Evidence) -> Findings:
 def no_other_error(run: Evidence) -> Findings:
     """Faults and competitors cause only the errors that the contract names for them [10.1]."""
     for call in run.operations:
-        if call.answered.get("error") not in (None, *EXPECTED_ERRORS) and not call.answered.get("closed"):
+        too_late = ("WrongState",) if call.name in ("answer", "retry") else ()
+        if call.answered.get("error") not in (None, *EXPECTED_ERRORS, *too_late) and not call.answered.get("closed"):
             yield call.actor, f"{call} raised {call.answered['error']}"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 import sqlalchemy as sa
@@ -32,6 +32,7 @@ class QueueRows:
     outbox: list[Row]
     journal: list[Row]
     now: float
+    steps: list[Row] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,15 +46,20 @@ class ReceiverRows:
 def read_queue(place: Place) -> QueueRows:
     """Read the tables of a queue."""
     with _snapshot(place.url) as connection:
-        inbox, tasks, outbox, journal = (
-            _rows(connection, place.prefix + name) for name in ("inbox", "tasks", "outbox", "journal")
+        inbox, tasks, outbox, journal, steps = (
+            _rows(connection, place.prefix + name) for name in ("inbox", "tasks", "outbox", "journal", "task_steps")
         )
         clock = sa.text("SELECT extract(epoch FROM clock_timestamp())")
         now = time.time() if connection.dialect.name == "sqlite" else float(connection.scalar(clock))
     task_ids = {row["number"]: row["task_id"] for row in inbox}
-    for row in (*tasks, *outbox, *journal):
+    for row in (*tasks, *outbox, *journal, *steps):
         row["task_id"] = task_ids.get(row["number"], f"number {row['number']}")
-    return QueueRows(inbox, tasks, outbox, journal, now)
+    return QueueRows(inbox, tasks, outbox, journal, now, steps)
+
+
+def read_open_tasks(connection: sa.Connection, prefix: str) -> list[Row]:
+    """Read the open tasks in one statement, and so from one snapshot."""
+    return _rows(connection, f"{prefix}tasks", sa.column("ended_at").is_(None))
 
 
 def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:
@@ -83,7 +89,7 @@ def _snapshot(url: str) -> Iterator[sa.Connection]:
         engine.dispose()
 
 
-def _rows(connection: sa.Connection, table: str) -> list[Row]:
+def _rows(connection: sa.Connection, table: str, *conditions: sa.ColumnElement[bool]) -> list[Row]:
     schema, _, name = table.rpartition(".")
-    query = sa.select(sa.text("*")).select_from(sa.table(name, schema=schema or None))
+    query = sa.select(sa.text("*")).select_from(sa.table(name, schema=schema or None)).where(*conditions)
     return [dict(row) for row in connection.execute(query).mappings()]

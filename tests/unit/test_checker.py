@@ -7,11 +7,11 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import AuthContext, Envelope, Fenced, ManualClock, PayloadCollision, Queue, Receiver, migrate, open_engine
-from recovery.testing import RULES, DamagedHistory, History, Place, check, in_folder, read_histories
-from recovery.testing.recording import RecordedQueue, RecordedReceiver, record_result
+from recovery.testing import RULES, DamagedHistory, History, Place, check, in_folder, read_histories, run_claimable
+from recovery.testing.recording import RecordedQueue, RecordedReceiver, record_result, record_step
 
 AUTH = AuthContext("shop")
-DONE, CANCELLED, LATE, FAILED, HANDLED = range(5)
+DONE, CANCELLED, LATE, FAILED, HANDLED, REQUEST, REPLACED, NEXT, QUESTION = range(9)
 
 
 def apply(connection, reply_id, _payload):
@@ -37,18 +37,35 @@ def work(queue, clock):
     queue.finish_batch([(claim, "fresh")])
 
 
+def wait(queue, clock):
+    """A request holds its key while it asks. Behind it, one task replaces another."""
+
+    def handler(payload, claim, task):
+        record_result(queue.history, claim, None)
+        if claim.message_id == "request":
+            record_step(queue.history, claim, 1, task.ask("boss", "secret?"))
+
+    queue.receive_all([Envelope(name, "shop", {}, key="k", if_open="replace") for name in ("request", "a", "b")], AUTH)
+    run_claimable(queue.queue, handler)
+    queue.inspect()
+    clock.advance(10)
+    queue.answer(queue.queue.questions()[0].task_id, "secret", "boss")
+    run_claimable(queue.queue, handler)
+
+
 def checked_run(url, folder):
     engine, clock = open_engine(url), ManualClock()
     with engine.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE applied (reply_id TEXT)")
     engine.dispose()
     with (
-        Queue.open(url, allowed_sources={"shop"}, clock=clock, backoff=0) as queue,
+        Queue.open(url, allowed_sources={"shop"}, clock=clock, backoff=0, principal="shop") as queue,
         Receiver.open(url) as receiver,
         History(folder / "actor.jsonl", "actor") as history,
     ):
         queue, receiver = RecordedQueue(queue, history), RecordedReceiver(receiver, history)
         work(queue, clock)
+        wait(queue, clock)
         for delivery in queue.claim_reply("dispatcher", 9):
             receiver.accept(delivery.reply_id, delivery.payload, apply)
             queue.settle(queue.renew_reply(delivery), delivered=True)
@@ -65,7 +82,7 @@ def evidence(tmp_path_factory):
 def test_nothing_is_wrong_with_a_good_run(database_url, tmp_path):
     """It breaks no rule, and its history has neither payloads nor results."""
     verdict = checked_run(database_url, tmp_path)
-    assert (verdict.violations, len(verdict.evidence.receiver.own_effects)) == ((), 5)
+    assert (verdict.violations, len(verdict.evidence.receiver.own_effects)) == ((), 8)
     assert "secret" not in (tmp_path / "actor.jsonl").read_text()
 
 
@@ -79,7 +96,7 @@ def store_stale_result(run):
 
 
 PLANTS = [
-    ("acknowledged is stored", lambda run: run.queue.tasks.pop()),
+    ("acknowledged is stored", lambda run: run.queue.tasks.pop(DONE)),
     ("acknowledged is stored", lambda run: run.queue.inbox[DONE].update(payload="{}")),
     ("acknowledged is stored", lambda run: run.operations.append(run.operations[0])),
     ("task has inbox", lambda run: run.queue.inbox.pop()),
@@ -108,6 +125,15 @@ PLANTS = [
     ("no other error", lambda run: run.operations[0].answered.update(error="KeyError")),
     ("journal replays", lambda run: run.queue.journal.clear()),
     ("nothing left", lambda run: run.queue.tasks[DONE].update(state="running")),
+    ("answered is recorded", lambda run: run.queue.tasks[QUESTION].update(owner="another")),
+    ("moves are asked for", lambda run: run.operations.remove(next(run.named("answer")))),
+    ("moves are asked for", lambda run: run.queue.tasks[REPLACED].update(key="other")),
+    ("waits for something", lambda run: run.queue.tasks[REQUEST].update(state="suspended", ended_at=None)),
+    ("waits for something", lambda run: run.queue.tasks[NEXT].update(state="blocked", ended_at=None)),
+    ("waits for something", lambda run: next(run.named("inspect")).answered.update(stranded=[["task", "blocked"]])),
+    ("key runs in order", lambda run: run.queue.tasks[NEXT].update(claimed_at=1065)),
+    ("caller waits for its calls", lambda run: run.queue.tasks[REQUEST].update(claimed_at=1065)),
+    ("steps return what is stored", lambda run: run.queue.outbox[QUESTION].update(result='"no"')),
 ]
 
 

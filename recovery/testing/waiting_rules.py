@@ -1,0 +1,90 @@
+"""The checker's rules for steps, questions and keys (sections 11 and 12 of the contract)."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+from recovery.testing.evidence import TASK, Evidence, sha256
+from recovery.testing.rules import CLOCK_SECONDS, Findings, Rule
+from recovery.testing.tables import Row
+
+
+def stranded(tasks: Iterable[Row]) -> Findings:
+    """Find what waits for nothing, or does not wait, in one snapshot of the table of tasks."""
+    open_tasks = [task for task in tasks if task["ended_at"] is None]
+    callers = {task["caller"] for task in open_tasks}
+    holders = Counter((task["queue"], task["key"]) for task in open_tasks if task["state"] != "blocked")
+    for task in open_tasks:
+        name, is_calling = f"task number {task['number']}", task["number"] in callers
+        if is_calling != (task["state"] == "suspended"):
+            yield name, f"it is {task['state']} {'with' if is_calling else 'without'} an open call"
+        if task["key"] is not None and (count := holders[task["queue"], task["key"]]) != 1:
+            yield name, f"it is {task['state']}, and its key has {count} holders"
+
+
+def waits_for_something(run: Evidence) -> Findings:
+    """A task is suspended exactly while it has an open call, and a key in use has one holder.
+
+    The sweep would hide a lost wake-up from the final tables, so snapshots during the run count too.
+    """
+    yield from stranded(run.queue.tasks)
+    yield from {(name, seen) for call in run.answered("inspect") for name, seen in call.answered["stranded"]}
+
+
+def _claim_times(run: Evidence) -> defaultdict[int, list[float]]:
+    times = defaultdict(list)
+    for key, claim in run.stored_claims.items():
+        if key.subject == TASK:
+            times[claim["number"]].append(claim["claimed_at"])
+    return times
+
+
+def _end_of(task: Row) -> float:
+    return math.inf if task["ended_at"] is None else float(task["ended_at"])
+
+
+def key_runs_in_order(run: Evidence) -> Findings:
+    """A task is claimed only after all earlier tasks of its key have ended, so their claims never overlap."""
+    claimed_at = _claim_times(run)
+    free_at: dict[tuple[str, str], float] = defaultdict(lambda: -math.inf)
+    for task in sorted(run.queue.tasks, key=lambda task: task["number"]):
+        if task["key"] is not None:
+            line = task["queue"], task["key"]
+            if any(at < free_at[line] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
+                yield f"task {task['task_id']}", "it was claimed while an earlier task of its key was open"
+            free_at[line] = max(free_at[line], _end_of(task))
+
+
+def caller_waits_for_its_calls(run: Evidence) -> Findings:
+    """No task is claimed while one of its calls is open."""
+    claimed_at = _claim_times(run)
+    for call in run.queue.tasks:
+        began, ended = call["received_at"] + CLOCK_SECONDS, _end_of(call) - CLOCK_SECONDS
+        if any(began < at < ended for at in claimed_at[call["caller"]]):
+            yield f"task {call['task_id']}", "its caller was claimed while it was open"
+
+
+def steps_return_what_is_stored(run: Evidence) -> Findings:
+    """In every run, a step returned the stored value of `once`, or the results of its calls in their order."""
+    stored = defaultdict(list)
+    for item in sorted(run.queue.steps, key=lambda item: item["item"]):
+        is_done = run.task_by_id.get(item["called"], {}).get("state") == "done"
+        value = run.reply_by_task.get(item["called"], {}).get("result") if is_done else item["value"]
+        stored[item["task_id"], item["step"]].append(sha256(value or ""))
+    for call in run.answered("step"):
+        task_id, step = call.asked["task_id"], call.asked["step"]
+        # A failed call deletes the steps after it.
+        is_deleted = not stored[task_id, step] and run.task_by_id.get(task_id, {}).get("state") == "failed"
+        if call.answered["results"] != stored[task_id, step] and not is_deleted:
+            yield f"task {task_id}", f"step {step} returned something else in {call}"
+
+
+ALL: Final[tuple[Rule, ...]] = (
+    waits_for_something,
+    key_runs_in_order,
+    caller_waits_for_its_calls,
+    steps_return_what_is_stored,
+)
