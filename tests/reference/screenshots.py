@@ -76,7 +76,7 @@ def scene():
         with Queue.open(url, principal="planner", clock=clock, lease_seconds=3_600) as queue:
             work_for_an_hour(queue, clock)
             with ApiInThread(url, clock=clock) as api, chromium() as browser:
-                tab = browser.new_page(viewport={"width": 1200, "height": 812}, device_scale_factor=1.5)
+                tab = browser.new_page(viewport={"width": 1200, "height": 800}, device_scale_factor=1.5)
                 tab.goto(api.url + api.pages.link("boss"))
                 yield tab, queue
 

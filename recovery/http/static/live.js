@@ -24,7 +24,12 @@ function updateQuestions(fresh) {
   }
   const isStale = (card) => card?.closedUpdates > CLOSED_UPDATES && !card.querySelector("textarea")?.value;
   while (isStale(section.lastElementChild)) section.lastElementChild.remove();
-  section.append(...[...fresh.querySelectorAll(".question")].filter((card) => !document.getElementById(card.id)));
+  for (const card of fresh.querySelectorAll(".question")) {
+    if (document.getElementById(card.id)) continue;
+    card.classList.add("new"); // It ignores a tap that was aimed at what it pushes aside.
+    setTimeout(() => card.classList.remove("new"), 700);
+    section.append(card);
+  }
 }
 
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
