@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from recovery import Message
+from recovery import Message, handlers
 from recovery.worker import Steps
 
 STAND_IN: Final = "Scripted stand-in:"
 PARTS: Final = ("Add a coupon field to the cart.", "Subtract the coupon at checkout.")
-WORK_SECONDS: Final = 2.0
+STAGE_SECONDS: Final = 2.5
+"""Long enough to open the page while the coders still work."""
 
 
 def plan(payload: dict[str, Any], task: Steps) -> str:
@@ -28,14 +29,22 @@ def plan(payload: dict[str, Any], task: Steps) -> str:
 def code(payload: dict[str, Any]) -> str:
     """Pretend to write one part."""
     say(f"I take “{payload['prompt']}”")
-    time.sleep(WORK_SECONDS)
+    pretend("read the code", "write a test", "make the change", "run the tests")
     return f"{STAND_IN} a real agent would have committed its change to a branch."
 
 
 def review(payload: dict[str, Any]) -> str:
     """Pretend to review the parts."""
-    time.sleep(WORK_SECONDS)
+    pretend("read the changes", "try them")
     return say(f"I approve the {len(payload['changes'])} changes.")
+
+
+def pretend(*stages: str) -> None:
+    """Report progress and output for the page, and let time pass."""
+    for number, stage in enumerate(stages):
+        handlers.progress(f"Pretending to {stage}", number / len(stages))
+        handlers.log(f"{STAND_IN} here a real agent would {stage}.")
+        time.sleep(STAGE_SECONDS)
 
 
 def say(sentence: str) -> str:
