@@ -53,12 +53,15 @@ def refreshed(page):
 def look(page):
     """Let axe look at a page, on a desk and on a phone, by day and by night. Nothing may be cut off."""
     size = page.viewport_size
+    page.wait_for_load_state()
+    page.dispatch_event("body", "pointerdown")  # An update would replace what axe is looking at.
     for width, scheme in ((1200, "light"), (390, "dark")):
         page.set_viewport_size({"width": width, "height": 800})
         page.emulate_media(color_scheme=scheme)
         assert [(found["id"], found["nodes"][0]["html"]) for found in Axe().run(page).response["violations"]] == []
         assert page.evaluate(CUT_OFF) == []
     page.set_viewport_size(size)
+    page.dispatch_event("body", "pointerup")
 
 
 def press(page, button, why=None):

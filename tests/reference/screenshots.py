@@ -77,6 +77,7 @@ def scene():
             work_for_an_hour(queue, clock)
             with ApiInThread(url, clock=clock) as api, chromium() as browser:
                 tab = browser.new_page(viewport={"width": 1200, "height": 800}, device_scale_factor=1.5)
+                tab.route("**/htmx.min.js*", lambda route: route.abort())  # The page must hold still.
                 tab.goto(api.url + api.pages.link("boss"))
                 yield tab, queue
 
