@@ -80,6 +80,7 @@ def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
         ("once -- ./missing", "pending", "exit code 127 in `recovery once`"),
     ],
 )
+@pytest.mark.proof
 def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, state, reason):
     task = run(f"recovery {step} || touch on")
     assert (task.state, (tmp_path / "on").exists()) == (state, False)
@@ -87,6 +88,7 @@ def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, st
 
 
 @on_sqlite
+@pytest.mark.proof
 def test_a_failed_call_and_its_retry(queue, run, tmp_path):
     def refuse(payload):
         raise Permanent("no way")
@@ -113,6 +115,7 @@ def test_steps_need_a_worker(command):
 
 
 @on_sqlite
+@pytest.mark.proof
 def test_then_hands_a_result_on(command, tmp_path):
     command.send(line("a"), line("b", payload={"text": 1}), line("c", payload={"list": 1}))
     script = "p=$(cat); case $p in *text*) echo words;; *list*) echo '[1]';; *) echo $p;; esac"
