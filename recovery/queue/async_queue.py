@@ -33,6 +33,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 D = TypeVar("D", bound=Database)
 THREADS_MAX: Final = 32
+LOOKING_THREADS: Final = 4
+"""Those of all calls of `wait` together, which would otherwise take every connection from the other calls."""
 
 
 class AsyncDatabase(Awaiting, Generic[D]):
@@ -60,6 +62,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
         self._is_closed = False
         self._database: D | None = None
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
+        self._looking_threads = ThreadPoolExecutor(LOOKING_THREADS, "recovery-wait")
 
     @property
     def _sync(self) -> D:
@@ -104,10 +107,13 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
     async def _call(self, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a method in a thread. If the caller is cancelled, wait for the end of the transaction first."""
+        return await self._call_in(self._threads, partial(method, *args, **kwargs))
+
+    async def _call_in(self, threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
         cancellations: list[BaseException] = []
         context = contextvars.copy_context()
         context.run(CANCELLATIONS.set, cancellations)
-        running = self._threads.submit(context.run, partial(method, *args, **kwargs))
+        running = threads.submit(context.run, call)
         answer = asyncio.wrap_future(running)
         try:
             return await asyncio.shield(answer)
@@ -172,10 +178,10 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     async def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
         """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
         await self._opened_sync()
-        alarm = AsyncAlarm()
+        alarm, ended = AsyncAlarm(), partial(self._sync._ended, task_id, by)
         with ExitStack() as stack:
             for look, pause_seconds in enumerate(pauses(timeout_seconds)):
-                if (task := await self._call(self._sync._ended, task_id, by)) is not None:
+                if (task := await self._call_in(self._looking_threads, ended)) is not None:
                     return task
                 if look == 0 and pause_seconds:
                     stack.enter_context(self._sync._watch_end(task_id, alarm.wake))

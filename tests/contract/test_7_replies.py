@@ -509,10 +509,13 @@ def test_7_5_many_can_wait(database_url, clock):
     async def run():
         async with AsyncQueue.open(database_url, **SETTINGS, clock=clock) as queue:
             acks = [await queue.receive(envelope(f"m-{number}"), AUTH) for number in range(200)]
+            sa.event.listen(queue.engine, "checkout", lambda *_: in_use.append(queue.engine.pool.checkedout()))
             waiting = [asyncio.create_task(queue.wait(ack.task_id, 60)) for ack in acks]
             await asyncio.sleep(0.2)
             claims = await queue.claim_batch("w", 200)
             await queue.finish_batch([(claim, 1) for claim in claims])
             return [task.state for task in await asyncio.gather(*waiting)]
 
+    in_use = []
     assert asyncio.run(run()) == ["done"] * 200
+    assert max(in_use) <= 6
