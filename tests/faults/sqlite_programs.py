@@ -186,13 +186,13 @@ def fork_beside_a_writer(url: str, report: Connection) -> None:
     report.send(next(stored))
 
 
-def write_without_pause(url: str, start: Barrier, seconds: float, report: Connection) -> None:
-    """Store messages one after the other for some seconds; report how many, and the longest wait for one."""
-    count, longest = 0, 0.0
+def write_without_pause(url: str, start: Barrier, counts, index: int, report: Connection) -> None:
+    """Store messages until all writers together have 600; report the longest wait, in messages of the others."""
+    longest = 0
     with open_queue(url) as queue:
+        store(queue, 1)  # The first one compiles the statements.
         start.wait()
-        until = time.monotonic() + seconds
-        while (began := time.monotonic()) < until:
-            count += store(queue, 1)
-            longest = max(longest, time.monotonic() - began)
-    report.send((count, longest))
+        while (before := sum(counts)) < 600:
+            counts[index] += store(queue, 1)
+            longest = max(longest, sum(counts) - before)
+    report.send(longest)

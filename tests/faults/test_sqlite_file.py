@@ -217,13 +217,16 @@ def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
 
 def test_9_9_no_writer_starves(url):
     """Eight processes that write without a pause get about as many transactions each, and none waits for long."""
-    start = processes.Barrier(8)
+    start, counts = processes.Barrier(8), processes.RawArray("i", 8)
     ours, theirs = processes.Pipe(duplex=False)
-    writers = [processes.Process(target=programs.write_without_pause, args=(url, start, 3.0, theirs)) for _ in range(8)]
+    writers = [
+        processes.Process(target=programs.write_without_pause, args=(url, start, counts, index, theirs))
+        for index in range(8)
+    ]
     for writer in writers:
         writer.start()
-    counts, waits = zip(*(ours.recv() for _ in writers), strict=True)
     for writer in writers:
-        writer.join(PATIENCE_SECONDS)
+        writer.join(10 * PATIENCE_SECONDS)
+        assert writer.exitcode == 0
     assert min(counts) >= max(counts) / 4  # Half of it is promised; a busy machine is not that even.
-    assert max(waits) - min(waits) < 5 * 0.5  # If the machine stands still, all wait.
+    assert max(ours.recv() for _ in writers) < sum(counts) / 2
