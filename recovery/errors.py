@@ -119,7 +119,8 @@ class CallFailed(RecoveryError):
         step: int | None = None,
         subject: str = "A call",
     ) -> None:
-        super().__init__(f"{subject} has ended as {state} (task {task_id[:12]}).")
+        self.summary = f"{subject} {state}" + ("" if step is None else f" in step {step}")
+        super().__init__(f"{self.summary} (task {task_id[:12]}).")
         self.task_id, self.state, self.reason, self.step = task_id, state, reason, step
 
 

@@ -107,6 +107,7 @@ class Runs:
             with sparing_the_task(began=False):
                 silence_seconds = SILENCE_LEASES * self._queue.settings.lease_seconds
                 run |= {"command": list(command(folder)), "silence_seconds": silence_seconds}
+                run["environment"] = {**run["environment"], "RECOVERY_IDEMPOTENCY_KEY": claim.idempotency_key}
                 (folder / "run.json").write_text(json.dumps(run))
                 (folder / "input").write_bytes(given.encode())
                 (folder / "alive").touch()

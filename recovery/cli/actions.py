@@ -12,6 +12,7 @@ from typing import Annotated
 import typer
 
 from recovery import NotFound, Queue, RecoveryError, Reply, Task, WrongState
+from recovery.cli.begun_calls import BegunCalls
 from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
@@ -104,21 +105,21 @@ def cancel(
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
-    with opened(Queue, url, table_prefix) as queue:
+    with opened(Queue, url, table_prefix) as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
         if task_id is not None:
             names = named(queue, task_id, dry_run=dry_run)
         else:
-            names = message_ids(to_cancel(queue, wanted))
+            names = message_ids(begun.noting(to_cancel(queue, wanted)))
             confirm(f"{counted(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
-            if not queue.cancel(open_id, by, why, chain=chain) and (task_id or not is_cancelled(queue, open_id)):
+            with begun.watching(open_id):
+                was_open = queue.cancel(open_id, by, why, chain=chain)
+            if not was_open and (task_id or not is_cancelled(queue, open_id)):
                 command = suggested("show", open_id[:ID_CHARACTERS])
                 raise WrongState(f"The task of message {names[open_id]!r} has already ended. See: {command}")
-            yield (
-                json.dumps({"task_id": open_id, "state": "cancelled"}) if as_json else f"cancelled  {names[open_id]!r}"
-            )
+            yield json.dumps({"task_id": open_id, "state": CANCELLED}) if as_json else f"cancelled  {names[open_id]!r}"
 
         act(list(names), end)
 

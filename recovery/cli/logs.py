@@ -11,11 +11,12 @@ from typing import Annotated, Final
 import typer
 
 from recovery import Queue
-from recovery.cli.options import AsJson, TablePrefix, TaskId, UrlOrService, explained, opened, when_there
+from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, TaskId, UrlOrService, explained, opened, when_there
 from recovery.cli.tasks import latest_retry
 from recovery.cli.terminal import harmless, one_line
 from recovery.model.logs import Log, without_colours
 from recovery.model.states import DONE, RUNNING, TASK_ENDED
+from recovery.model.suggestions import suggested
 
 LOOK_SECONDS: Final = 0.5
 
@@ -24,6 +25,7 @@ def logs(
     *,
     task_id: TaskId,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new output until the task has ended.")] = False,
+    exact: Annotated[bool, typer.Option("--exact", help="Print this task's log, even if it was retried.")] = False,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
@@ -35,8 +37,11 @@ def logs(
     """
     with opened(Queue, url, table_prefix) as queue:
         story = explained(queue, task_id)
-        story = latest_retry(queue, story.task) or story
+        story = story if exact else latest_retry(queue, story.task) or story
         printer = Printer(as_json=as_json)
+        if story.task.retry_of is not None:
+            earlier = suggested("logs", story.task.retry_of[:ID_CHARACTERS], exact=True)
+            printer.remark(f"This is a retry. For the earlier log: {earlier}")
         if follow:
             raise typer.Exit(follow_to_end(queue, story.task_id, printer))
         if (log := queue.logs(story.task_id)) is None:

@@ -76,8 +76,12 @@ def answer(
     if by is None and not is_service(url):
         raise typer.BadParameter("Say who answers, with --as NAME.")
     with opened(Queue, url, table_prefix) as queue:
+        if is_service(url) and by not in (None, queue.settings.principal):
+            refuse(f"This token belongs to {queue.settings.principal!r}. To answer as {by!r}, use that person's token.")
         task = explained(queue, task_id).task
         if not task.is_question:  # By now, a request could wait for another question than the one that was read.
+            if asked := [one for one in queue.questions() if one.root == (task.root or task.task_id)]:
+                refuse("This task is not a question. Its request asks:", described(queue, asked, url))
             refuse(f"This task is not a question. Use an id from: {suggested('questions')}")
         try:
             queue.answer(task.task_id, text, by)
@@ -87,7 +91,7 @@ def answer(
     print(json.dumps({"task_id": task.task_id, "state": "done", "answer": text}) if as_json else line)
 
 
-def refuse(sentence: str) -> NoReturn:
+def refuse(sentence: str, *paragraphs: str) -> NoReturn:
     """Print why there is no answer, and exit with 1."""
-    print(f"Error: {one_line(sentence)}", file=sys.stderr)
+    print(f"Error: {one_line(sentence)}", *paragraphs, sep="\n\n", file=sys.stderr)
     raise typer.Exit(1)

@@ -44,6 +44,7 @@ SecondArgument = Annotated[str | None, typer.Argument(metavar="FILE", hidden=Tru
 Text = Annotated[
     str | None, typer.Option("--text", metavar="TEXT", help="Send this text, even if a file has this name.")
 ]
+Payload = Annotated[str | None, typer.Option("--payload", metavar="JSON", help="Send this object instead of a text.")]
 File = Annotated[str | None, typer.Option("--file", metavar="FILE", help="Send the messages in this file.")]
 Attachments = Annotated[
     list[str] | None, typer.Option("--attach", metavar="FILE", help="Append this file to the text. Can be repeated.")
@@ -72,6 +73,7 @@ def send(
     if_open: IfOpen = None,
     text_option: Text = None,
     file_option: File = None,
+    payload: Payload = None,
     attachments: Attachments = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait for the result, and print it.")] = False,
     url: UrlOrService,
@@ -89,7 +91,7 @@ def send(
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")
-    source = Source(text_option, file_option, attachments or [], message_id)
+    source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
     own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     with opened(Queue, url, table_prefix, **own) as queue:
@@ -98,7 +100,7 @@ def send(
         if continued is not None:
             sending.continue_task(continued, source)
         elif source.file is None:
-            sending.send_text(source.prompt(), message_id)
+            sending.send_one(source.payload(), message_id)
         else:
             sending.send_file(source.file)
         source.warn_of_unused()
@@ -108,15 +110,20 @@ def send(
 
 @dataclass
 class Source:
-    """What to send: a file of messages, or else a text with its attachments."""
+    """What to send: a file of messages, a payload, or else a text with its attachments."""
 
     text: str | None
     file: str | None
     attachments: list[str]
     message_id: str | None
+    payload_json: str | None = None
 
     def add_arguments(self, first: str | None, second: str | None) -> None:
         """Decide what the arguments mean, beside the options."""
+        if self.payload_json is not None:
+            if self.attachments or (first, self.text, self.file) != (None, None, None):
+                raise typer.BadParameter("--payload is the whole payload. Give no text, file or attachment with it.")
+            return
         if sum(value is not None for value in (first, self.text, self.file)) > 1:
             raise typer.BadParameter("Give only one of an argument, --text and --file.")
         if second is not None:
@@ -127,13 +134,21 @@ class Source:
             self.file = first
         elif first is not None:
             self.text = first
-            warn_of_file_name(first)
+            warn_of_other_meaning(first)
         elif self.text is None and self.file is None and not self.attachments:
             if sys.stdin.isatty():
                 raise typer.BadParameter("Give a text, or a file of messages: recovery send --as NAME FILE")
             self.file = STANDARD_INPUT
         if self.file is not None and self.attachments:
             raise typer.BadParameter("Send one file of messages at a time. Only a text can have attachments.")
+
+    def payload(self) -> dict[str, Any]:
+        """Return the payload of the one message."""
+        if self.payload_json is None:
+            return {"prompt": self.prompt()}
+        if (payload := json_object(self.payload_json)) is None:
+            raise typer.BadParameter("""--payload must be a JSON object in quotes, such as '{"order": 7}'.""")
+        return payload
 
     def prompt(self) -> str:
         """Return the text, then each attachment under its name."""
@@ -153,9 +168,20 @@ class Source:
             warn("Data on standard input was not sent. Add it with --attach -, or ignore it with </dev/null.")
 
 
-def warn_of_file_name(text: str) -> None:
-    """Warn if a text was probably meant as a file."""
-    if os.path.isfile(text):  # noqa: PTH113 - a Path raises for a long text
+def json_object(text: str) -> dict[str, Any] | None:
+    """Return the JSON object that a text is, or None."""
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    return value if isinstance(value, dict) else None
+
+
+def warn_of_other_meaning(text: str) -> None:
+    """Warn if a text was probably meant as a payload or a file."""
+    if json_object(text) is not None:
+        warn('This JSON is sent as a text, in {"prompt": TEXT}. --payload and --text say which you mean.')
+    elif os.path.isfile(text):  # noqa: PTH113 - a Path raises for a long text
         warn(f"{text!r} has no messages, so its name is sent as a text. To send its content, use --attach.")
     elif text.lower().endswith((*SUFFIXES, ".json")) and " " not in text:
         warn(f"There is no file {text!r}, so this is sent as a text. --file and --text say which you mean.")
@@ -181,12 +207,10 @@ class Sending:
     _stored: int = 0
     _all_have_ids: bool = True
 
-    def send_text(self, prompt: str, message_id: str | None) -> None:
-        """Store one message with a text."""
+    def send_one(self, payload: dict[str, Any], message_id: str | None) -> None:
+        """Store one message."""
         message_id = secrets.token_hex(12) if message_id is None else message_id
-        self._report(
-            [self.queue.send(self.to, {"prompt": prompt}, message_id=message_id, **self.options)], [message_id]
-        )
+        self._report([self.queue.send(self.to, payload, message_id=message_id, **self.options)], [message_id])
 
     def continue_task(self, identity: str, source: Source) -> None:
         """Store a text as the continuation of a task."""
@@ -199,7 +223,7 @@ class Sending:
             raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")
         message_id = secrets.token_hex(12) if source.message_id is None else source.message_id
         try:
-            ack = self.queue.continue_task(task.task_id, {"prompt": source.prompt()}, message_id=message_id)
+            ack = self.queue.continue_task(task.task_id, source.payload(), message_id=message_id)
         except (*REFUSALS, WrongState) as error:
             print(f"Error: {error}", file=sys.stderr)
             raise typer.Exit(1) from error

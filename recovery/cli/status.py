@@ -6,7 +6,7 @@ import json
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated, Any
 
 import typer
@@ -15,7 +15,7 @@ from recovery import Queue, QueueStatus, WorkerStatus
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
 from recovery.cli.terminal import cut, one_line, table, wrapped
 from recovery.model.labels import label
-from recovery.model.states import TASK_PARKED
+from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import in_quotes, suggested
 from recovery.operations.attention import LARGE_TASKS, pause_text
 from recovery.operations.explain import ago, printable
@@ -94,10 +94,11 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:
-    """Return the table of the queues."""
+    """Return the table of the queues. A name that has only questions is a person, and appears under attention."""
+    queues = [one for one in queues if replace(one, asked=0) != QueueStatus(one.queue, 0, 0, 0, 0, None, None)]
     if not queues:
         return ["There are no tasks." if totals else "There are no open tasks."]
-    parked = [state for state in TASK_PARKED if any(getattr(one, state) for one in queues)]
+    parked = [state for state in TASK_PARKED if state != ASKED and any(getattr(one, state) for one in queues)]
     counts = ["waiting", "later", "running", *parked, *(["ended"] if totals else [])]
     rows = [("QUEUE", *map(str.upper, counts), "OLDEST", "")]
     for one in queues:

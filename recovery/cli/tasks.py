@@ -69,6 +69,8 @@ def list_tasks(
         print("There are no such tasks.", file=sys.stderr)
         return
     print_tasks(tasks, requests, by_end=wanted.state in TASK_BAD_ENDS)
+    if wanted.state in TASK_BAD_ENDS and (calls := sum(task.caller is not None for task in tasks)):
+        print(f"Calls and questions among these: {calls}. `status` counts only their requests.", file=sys.stderr)
     if limit:
         print(f"There are more: add --after {tasks[-1].task_id[:ID_CHARACTERS]}", file=sys.stderr)
 
@@ -181,7 +183,7 @@ def tree(tasks: list[Task]) -> list[str]:
     stack = [(task, "", "") for task in reversed(below.get(None, []))]  # A chain can be too deep for recursion.
     while stack:
         task, indent, branch = stack.pop()
-        name = f"retry of {task.retry_of[:8]}" if task.retry_of else task.task_id[:ID_CHARACTERS]
+        name = task.task_id[:ID_CHARACTERS] + (" (retry)" if task.retry_of else "")
         seconds = (task.ended_at or time.time()) - task.received_at
         dollars = f"${cost:.2f}" if (cost := cost_usd(task)) else ""
         rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, in_quotes(label(task))))

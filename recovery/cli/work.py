@@ -83,7 +83,11 @@ People = Annotated[
 ]
 Then = Annotated[
     list[str] | None,
-    typer.Option("--then", metavar="QUEUE", help="Send each result to this queue as a task. Can be repeated."),
+    typer.Option(
+        "--then",
+        metavar="QUEUE",
+        help="Send each result to this queue as a task. Can be repeated. Not for Python handlers.",
+    ),
 ]
 QueueNames = Annotated[
     list[str] | None,

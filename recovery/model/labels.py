@@ -10,17 +10,20 @@ from recovery.model.messages import Task
 
 LABEL_CHARACTERS: Final = 80
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
+CALL_ID: Final = re.compile(r"recovery:call:\w+:(?P<step>\d+):(?P<item>\d+)")
 TEXT_FIELDS: Final = ("prompt", "question")
 
 
 def label(task: Task) -> str:
-    """Return the sender's own id, else the start of the prompt or question, else the id that was generated."""
+    """Return the sender's own id, else the start of the prompt or question, else a call's place or the id."""
     if not GENERATED_ID.fullmatch(task.message_id):
         return task.message_id
     payload = task.payload if isinstance(task.payload, dict) else {}
     for text in map(payload.get, TEXT_FIELDS):
         if isinstance(text, str) and text.strip():
             return shortened(text)
+    if call := CALL_ID.fullmatch(task.message_id):
+        return f"{task.queue}: step {call['step']}, item {int(call['item']) + 1}"
     return f"task of {task.queue}" if task.message_id.startswith("recovery:") else task.message_id
 
 

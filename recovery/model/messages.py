@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any, ClassVar, Final, Literal, Protocol
 
 from recovery.compat.fields import former_field
+from recovery.model import canonical
 
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
@@ -138,6 +139,11 @@ class Claim:
     available_at: float = field(default=0.0, repr=False, compare=False, kw_only=True)
     traceparent: str | None = field(default=None, repr=False)
     key: str | None = field(default=None, repr=False)
+
+    @property
+    def idempotency_key(self) -> str:
+        """The id of the message's first task, for other systems. Unlike `task_id`, it is the same after `retry`."""
+        return canonical.task_id(self.sender, self.message_id)
 
 
 @dataclass(frozen=True, slots=True)

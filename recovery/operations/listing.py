@@ -13,7 +13,7 @@ from recovery.errors import NotFound
 from recovery.model import states
 from recovery.model.canonical import OWN_ID_AT, RETRY_PREFIX
 from recovery.model.filters import TaskFilter
-from recovery.model.messages import QueueStatus, Task
+from recovery.model.messages import QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
 from recovery.repositories import TaskRepository, WorkerRepository
 from recovery.repositories.task_rows import as_task, stored_tasks
@@ -109,6 +109,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
     ended: dict[str, int] = {}
     if with_ended:
         of_all = sa.select(tasks.c.queue, sa.func.count(tasks.c.ended_at)).group_by(tasks.c.queue)
+        of_all = of_all.where(tasks.c.max_attempts != QUESTION_ATTEMPTS)  # A person is not a queue.
         ended = {row[0]: row[1] for row in connection.execute(of_all)}
     paused = WorkerRepository(connection, settings).pauses()
     return [

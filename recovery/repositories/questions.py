@@ -52,7 +52,8 @@ class QuestionRepository(TaskRepository):
         """Return the name of who answers. Unlike elsewhere, a name that is given as text needs the right too."""
         name = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.acting_principal(by)
         if name is None or (name != question.queue and name not in self.settings.operators):
-            raise Unauthorized("Only the person who was asked, or an operator, may answer a question.")
+            person = f"{question.queue!r}," if question.is_question else "the person"
+            raise Unauthorized(f"Only {person} who was asked, or an operator, may answer.")
         if name == question.sender and question.is_question:
             raise Unauthorized(f"{name!r} has asked this question, and so may not answer it.")
         return name

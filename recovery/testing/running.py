@@ -66,20 +66,34 @@ async def run_claimable_async(
 
 
 def run_request(
-    queue: Queue, app: App, task_id: str, *, answers: Mapping[str, str] | Callable[[Task], str | None] | None = None
+    queue: Queue,
+    app: App,
+    task_id: str,
+    *,
+    answers: Mapping[str, str] | Callable[[Task], str | None] | None = None,
+    stubs: Mapping[str, Handler] | None = None,
 ) -> Task:
     """Run a task with its calls until it has ended, or waits for something that does not come. Return it as it is then.
 
     `answers` has the answer of each person by name, or is a function of the question that returns the answer or None.
+    `stubs` has handlers by queue, which are added to those of the App or replace them, for this run only.
     A `ManualClock` is moved over sleeps, delays and backoffs.
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
-    worker = _RequestWorker(queue, app, owner="test")
+    worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
     worker.task_id = task_id
     worker.answer_to = answers if callable(answers) else lambda question: (answers or {}).get(question.queue)
     worker.run(drain=True)
     return queue.explain(task_id).task
+
+
+def _with_stubs(app: App, stubs: Mapping[str, Handler]) -> App:
+    app = copy(app)
+    app.routes = {name: route for name, route in app.routes.items() if name not in stubs}
+    for name, stub in stubs.items():
+        app.handler(name)(stub)
+    return app
 
 
 def _without_lifespan(handler: Handler | App) -> Handler | App:

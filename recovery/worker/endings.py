@@ -51,7 +51,7 @@ def of_error(
         case handlers.Failed():
             return failed(claim, error, error.summary, backoff, retryable=error.retryable)
         case CallFailed():
-            reason = safe_text(f"{error} Its reason: {error.reason}")
+            reason = safe_text(f"{error.summary}: {error.reason}")
             update = Update(claim, Action.FAIL, reason=reason, retryable=False, failed_step=error.step)
             return Ending(Kind.PERMANENT, update, str(error))
         case handlers.Stopped() if is_stopping:

@@ -13,15 +13,16 @@ from typing import Any, Final, NoReturn, TypeVar
 from recovery import handlers
 from recovery.errors import CallFailed, Fenced, InvalidEnvelope, Misconfigured, Unauthorized
 from recovery.model import states
-from recovery.model.messages import Message
-from recovery.model.steps import FIRST_STEP, NewStep, StepItem, StepKind
+from recovery.model.messages import Claim, Message
+from recovery.model.steps import CALL_PREFIX, FIRST_STEP, NewStep, StepItem, StepKind
 from recovery.queue import Queue
 from recovery.repositories import new_steps
 from recovery.worker.attempt import LOOK_SECONDS, Attempt, Interruption
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
 
 R = TypeVar("R")
-DELETED: Final = "A call of step {} was deleted. Use: recovery retry --from-start"
+FROM_START: Final = "To take all steps again, which repeats their finished effects: recovery retry --from-start {task}"
+DELETED: Final = "A call of step {step} was deleted. " + FROM_START
 
 
 class Replay:
@@ -82,7 +83,8 @@ class Replay:
         with self.guarded():
             while items := self._next_items():
                 if not _is_whole(items):
-                    raise handlers.Failed(DELETED.format(self.number), retryable=False)
+                    reason = DELETED.format(step=self.number, task=_to_retry(self._attempt.claim))
+                    raise handlers.Failed(reason, retryable=False)
                 steps.append(items)
                 self.number += 1
         return steps
@@ -143,7 +145,7 @@ class Replay:
         """Return the stored items of the next step, and go on to the one after it. A new step has none."""
         items = self._next_items()
         if items and not (step.repeats(items) and _is_whole(items)):
-            raise handlers.Failed(_difference(step, items), retryable=False)
+            raise handlers.Failed(_difference(step, items, _to_retry(self._attempt.claim)), retryable=False)
         self.number += bool(items)
         return items
 
@@ -185,7 +187,7 @@ def value_of(item: StepItem) -> Any:
     value = json.loads(item.value or "")
     if item.task_id is None or item.state == states.DONE:
         return value
-    subject = f"The {'question' if item.kind == StepKind.ASK else 'call'} to {item.target!r} in step {item.step}"
+    subject = f"{'Question' if item.kind == StepKind.ASK else 'Call'} to {item.target!r}"
     raise CallFailed(item.task_id, item.state or "", value, step=item.step, subject=subject)
 
 
@@ -199,16 +201,22 @@ def _is_whole(items: Sequence[StepItem]) -> bool:
     return all(item.value is not None for item in items)
 
 
-def _difference(step: NewStep, stored: Sequence[StepItem]) -> str:
+def _to_retry(claim: Claim) -> str:
+    """Return the argument for `recovery retry`. A call is retried only with its request, whose id it does not know."""
+    return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]
+
+
+def _difference(step: NewStep, stored: Sequence[StepItem], task: str) -> str:
     """Say how a step differs from the stored one, without any payload."""
     if step.repeats(stored):
-        return DELETED.format(step.number)
+        return DELETED.format(step=step.number, task=task)
     before = _described(stored[0].kind, [item.target for item in stored])
     now = _described(step.kind, [message.queue for message in step.messages] or [step.name])
     change = f"{before} has other arguments now" if before == now else f"it was {before}, and is now {now}"
     return (
         f"Step {step.number} differs from the stored one: {change}. Code between steps runs again, so put what can "
-        "vary into task.once or `recovery once`. If the handler has changed, use: recovery retry --from-start"
+        "vary into task.once or `recovery once`. If the handler has changed, restore its code, and go on with "
+        f"`recovery retry {task}`. {FROM_START.format(task=task)}"
     )
 
 

@@ -67,7 +67,9 @@ def test_11_2_a_step_that_differs_fails_at_once(queue):
     task = run(queue, lambda payload, task: task.call("echo", {"n": next(numbers)}))
     assert (task.state, task.attempts) == ("failed", 1)
     assert all(words in task.reason for words in ("Step 1", "task.once", "recovery retry --from-start"))
-    assert "700" not in task.reason
+    assert f"restore its code, and go on with `recovery retry {task.task_id[:12]}`" in task.reason
+    assert task.reason.endswith(f"finished effects: recovery retry --from-start {task.task_id[:12]}")
+    assert "700" not in task.reason.replace(task.task_id[:12], "")
     mended = app_of(request=lambda payload, task: task.once(int))
     assert (
         "was call(echo), and is now once(int)" in run_request(queue, mended, queue.retry(task.task_id).task_id).reason
@@ -134,7 +136,7 @@ def test_11_5_a_retry_goes_on_before_the_cleanup(queue):
 
     task = run(queue, tidy, work=refuse)
     assert (task.state, task.attempts, cleanups) == ("failed", 1, [1])
-    assert "call to 'work' in step 1" in task.reason
+    assert task.reason.startswith("Call to 'work' failed in step 1: ")
     assert run_request(queue, app_of(request=tidy, work=lambda _: 7), queue.retry(task.task_id).task_id).result == 7
     assert cleanups == [1, 1]
 

@@ -137,7 +137,7 @@ def test_a_person_finds_and_answers_a_question_by_commands(firm, command):
     started(firm, lambda _, task: task.ask("boss", forged, ["yes", "not yet"]), message_id="v2")
     question = firm.questions()[0].task_id[:12]
     assert [concern.command for concern in firm.overview().attention] == ["recovery questions --to boss"]
-    assert "SUSPENDED  ASKED" in command.run("status").out
+    assert "1 question waits for 'boss'" in command.run("status").out
     head, *quoted, _, suggestion = command.run("questions", "--to", "boss", COLUMNS="80").out.splitlines()
     assert head.startswith(f"{question}  'firm' asks 'boss', for request ")
     assert all(line.startswith("  | ") and line.isprintable() and len(line) <= 80 for line in quoted)
