@@ -14,9 +14,9 @@ import typer
 from recovery import Queue, QueueStatus, WorkerStatus
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
 from recovery.cli.terminal import cut, one_line, table, wrapped
-from recovery.model.labels import label
+from recovery.model.labels import quoted_label
 from recovery.model.states import ASKED, TASK_PARKED
-from recovery.model.suggestions import in_quotes, suggested
+from recovery.model.suggestions import suggested
 from recovery.operations.attention import LARGE_TASKS, pause_text
 from recovery.operations.explain import ago, printable
 
@@ -113,7 +113,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
         return ["No worker was seen lately."]
     rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
     for worker in workers:
-        names = ", ".join(in_quotes(label(task)) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
+        names = ", ".join(quoted_label(task) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
         names = names if len(worker.claims) <= NAMED_MAX else f"{len(worker.claims)} tasks: {names}, …"
         rows.append((worker.owner, ", ".join(worker.queues), f"{ago(now - worker.seen_at)} ago", names))
         pauses += [

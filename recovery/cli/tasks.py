@@ -27,10 +27,10 @@ from recovery.cli.questions import described
 from recovery.cli.terminal import clock_time, cut, one_line, quotation, table, width, wrapped
 from recovery.cli.wait import agent_remarks
 from recovery.model.filters import TaskFilter
-from recovery.model.labels import label, requests_of
+from recovery.model.labels import quoted_label, requests_of
 from recovery.model.logs import Log, without_colours
 from recovery.model.states import TASK_BAD_ENDS, TASK_OPEN
-from recovery.model.suggestions import for_this_database, in_quotes, suggested
+from recovery.model.suggestions import for_this_database, suggested
 from recovery.operations.explain import ago
 from recovery.operations.listing import children_by_parent, cost_usd
 from recovery.queue.selection import found
@@ -85,7 +85,7 @@ def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) ->
             task.state,
             clock_time(getattr(task, time_name)),
             task.queue,
-            in_quotes(label(task)),
+            quoted_label(task),
         )
         for task in tasks
     ]
@@ -186,7 +186,7 @@ def tree(tasks: list[Task]) -> list[str]:
         name = task.task_id[:ID_CHARACTERS] + (" (retry)" if task.retry_of else "")
         seconds = (task.ended_at or time.time()) - task.received_at
         dollars = f"${cost:.2f}" if (cost := cost_usd(task)) else ""
-        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, in_quotes(label(task))))
+        rows.append((indent + branch + name, task.queue, task.state, ago(seconds), dollars, quoted_label(task)))
         indent += {"": "", "├─ ": "│  ", "└─ ": "   "}[branch]
         children = reversed(below.get(task.task_id, []))
         stack += [(child, indent, "├─ " if number else "└─ ") for number, child in enumerate(children)]

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from recovery.model.messages import Task
+from recovery.model.suggestions import in_quotes
 
 LABEL_CHARACTERS: Final = 80
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
@@ -25,6 +26,12 @@ def label(task: Task) -> str:
     if call := CALL_ID.fullmatch(task.message_id):
         return f"{task.queue}: step {call['step']}, item {int(call['item']) + 1}"
     return f"task of {task.queue}" if task.message_id.startswith("recovery:") else task.message_id
+
+
+def quoted_label(task: Task) -> str:
+    """Return the label for a terminal. An id is quoted for pasting into a shell, and a prompt for reading."""
+    text = label(task)
+    return in_quotes(text) if text == task.message_id else repr(text)
 
 
 def shortened(text: str, characters_max: int = LABEL_CHARACTERS) -> str:

@@ -22,7 +22,7 @@ class Away:
     def __init__(self, subject, clock, error):
         self._subject, self._clock, self._error = subject, clock, error
         self._until = float("-inf")
-        self.settings = subject.settings
+        self.settings, self._url = subject.settings, subject._url
 
     def begin(self):
         """Be away from now on."""
