@@ -95,7 +95,7 @@ def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, word
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        ({"program": ["echo", "Usage: echo"]}, "Check that the command speaks ACP"),
+        slow({"program": ["echo", "Usage: echo"]}, "Check that the command speaks ACP"),
         slow({"program": [*AGENT, "signed-out"]}, "is not signed in"),
         slow({"program": [*AGENT, "future"]}, "version 9 of ACP"),
         slow({"mode": "cod"}, "Its modes are: ask, code"),
@@ -120,6 +120,7 @@ def test_15_5_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads,
     assert len({prompt["sessionId"] for prompt in heard(tmp_path, "session/prompt")}) == sessions
 
 
+@pytest.mark.proof
 def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_path):
     """A command that is named like one of them gets none."""
     task = work(
