@@ -14,7 +14,8 @@ from .peers.queues import Row, measure
 
 ROWS = (
     Row("threads", "recovery work, 32 threads", queues.RECOVERY, 0.1, {"slots": 32}),
-    Row("dbos", "DBOS, 32 threads per queue", queues.DBOS, 0.1, {"slots": 32, "poll_seconds": 0.1}),
+    Row("dbos", "DBOS, default queues", queues.DBOS, 0.1, {"slots": None, "poll_seconds": 1.0}),
+    Row("dbos", "DBOS, 8 at a time, 50 ms polls", queues.DBOS, 0.1, {"slots": 8, "poll_seconds": 0.05}),
 )
 
 
