@@ -138,7 +138,7 @@ def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
         queue=queue,
         priority=3 if takes_steps else chance.randrange(3),
         key=key,
-        if_open=key and chance.choice((None, None, None, "skip", "replace")),
+        if_open=chance.choice((None, None, None, "skip", "replace")) if key else None,
     )
 
 
