@@ -24,14 +24,14 @@ def test_what_is_imported_is_installed_and_nothing_else():
         *project["dependencies"],
         *(name for extra, names in extras.items() if extra not in ("all", "bench") for name in names),
     ]
-    required = {re.split(r"[^\w-]", name)[0].replace("-", "_") for name in names}
+    required = {re.split(r"[^\w-]", name)[0].replace("-", "_") for name in names} - {"recovery"}
     code = "\n".join(file.read_text() for file in (ROOT / "recovery").rglob("*.py"))
     installed = packages_distributions()
     imported = set(re.findall(r"^ *(?:from|import) (\w+)", code, re.MULTILINE)) & installed.keys() - {"recovery"}
     imported.discard("pytest")  # Only pytest itself loads the fixtures.
     packages = [{package.lower().replace("-", "_") for package in installed[name]} & required for name in imported]
     assert all(packages), imported
-    assert set().union(*packages) | {"aiosqlite"} == required  # SQLAlchemy imports that driver.
+    assert set().union(*packages) | {"aiosqlite", "tzdata"} == required  # SQLAlchemy and zoneinfo import these.
 
 
 def test_make_lists_its_targets():

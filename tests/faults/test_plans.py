@@ -181,6 +181,7 @@ def full_scans(engine):
         for statement, parameters in statements.items():
             plan = connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {statement}", parameters)
             found.update(re.findall(r"SCAN (?:inbox|tasks|outbox|journal)\b.*", "\n".join(row.detail for row in plan)))
+    found.discard("SCAN tasks USING COVERING INDEX ix_tasks_parked")  # The sweep looks at every suspended task.
 
 
 @contextlib.contextmanager
