@@ -17,6 +17,8 @@ Number = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
 PARKED = "'suspended', 'asked', 'blocked'"
 ENDED = "'done', 'failed', 'cancelled', 'expired', 'hop_limit'"
 IS_KNOWN = f"state IN ('pending', 'running', {PARKED}, {ENDED})"
+WAS_KNOWN = f"state IN ('pending', 'running', {ENDED})"
+HAS_ENDED = f"state IN ({ENDED})"
 SQLITE_COLUMNS = (
     "number INTEGER NOT NULL", "queue TEXT NOT NULL", "priority INTEGER NOT NULL", "max_attempts INTEGER NOT NULL",
     "received_at DOUBLE NOT NULL", "deadline DOUBLE NOT NULL", "reply_to TEXT", "resumes INTEGER DEFAULT 0 NOT NULL",
@@ -60,7 +62,7 @@ def upgrade() -> None:
 def rebuild(tasks: str) -> None:
     """SQLite cannot change a check. The new table gets the old name, so views and foreign keys stay as they are."""
     create, *others = printed_definitions(tasks) if op.get_context().as_sql else stored_definitions(tasks)
-    columns = create[create.index("(") :].replace(f"state IN ('pending', 'running', {ENDED})", IS_KNOWN)
+    columns = create[create.index("(") :].replace(WAS_KNOWN, with_or(IS_KNOWN)).replace(HAS_ENDED, with_or(HAS_ENDED))
     for statement in (
         f"CREATE TABLE {tasks}_0007 {columns}",
         f"INSERT INTO {tasks}_0007 SELECT * FROM {tasks}",
@@ -73,6 +75,11 @@ def rebuild(tasks: str) -> None:
         op.execute(statement.replace(":", "\\:"))
 
 
+def with_or(condition: str) -> str:
+    """For the list of an IN, SQLite fills a temporary table at each write."""
+    return " OR ".join(f"state = '{name}'" for name in condition.split("'")[1::2])
+
+
 def stored_definitions(tasks: str) -> list[str]:
     """The table, its indexes and its triggers, with whatever the database's owner has added."""
     query = "SELECT sql FROM sqlite_master WHERE lower(tbl_name) = :name AND sql IS NOT NULL ORDER BY type <> 'table'"
@@ -83,9 +90,9 @@ def printed_definitions(tasks: str) -> list[str]:
     """The table and its indexes, as the earlier revisions have made them."""
     constraints = (
         f"CONSTRAINT pk_{tasks} PRIMARY KEY (number)",
-        f"CONSTRAINT ck_{tasks}_state CHECK ({IS_KNOWN})",
+        f"CONSTRAINT ck_{tasks}_state CHECK ({WAS_KNOWN})",
         f"CONSTRAINT ck_{tasks}_lease CHECK ((state = 'running') = (lease_until IS NOT NULL))",
-        f"CONSTRAINT ck_{tasks}_ended CHECK ((state IN ({ENDED})) = (ended_at IS NOT NULL))",
+        f"CONSTRAINT ck_{tasks}_ended CHECK (({HAS_ENDED}) = (ended_at IS NOT NULL))",
         f"CONSTRAINT ck_{tasks}_attempts CHECK (attempts <= max_attempts)",
     )
     indexes = [f"CREATE INDEX ix_{tasks}_{name} ON {tasks} {rest}" for name, rest in SQLITE_INDEXES.items()]

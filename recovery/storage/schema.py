@@ -7,6 +7,7 @@ refer to a message by its `number`, which is given in order of receipt.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
@@ -139,7 +140,11 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         sa.Column("caller", sa.BigInteger),
         sa.Column("key", Key),
         sa.Column("key_taken_at", Seconds),
-        *_lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED),
+        *(
+            check.ddl_if(dialect=dialect)
+            for dialect, is_one_of in (("postgresql", _is_one_of), ("sqlite", _equals_one_of))
+            for check in _lease_checks(states.TASK_STATES, states.RUNNING, states.TASK_ENDED, is_one_of)
+        ),
         sa.CheckConstraint("attempts <= max_attempts", name="attempts"),
     )
     claimable = (table.c.queue, table.c.priority.desc(), table.c.available_at, table.c.number)
@@ -169,7 +174,7 @@ def _outbox(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         sa.Column("recipient", Key),
         sa.Column("failing_since", Seconds),
         *_lease_columns(journal),
-        *_lease_checks((*states.REPLY_STATES, states.KEPT), states.SENDING, (states.SENT, states.DEAD)),
+        *_lease_checks((*states.REPLY_STATES, states.KEPT), states.SENDING, (states.SENT, states.DEAD), _is_one_of),
     )
     _index(table, "claimable", (table.c.available_at, table.c.number), states.PENDING)
     _index(table, "recipient", (table.c.recipient, table.c.available_at, table.c.number), states.PENDING)
@@ -341,11 +346,13 @@ def _lease_columns(journal: sa.Table) -> tuple[sa.Column[Any], ...]:
     )
 
 
-def _lease_checks(known: tuple[str, ...], claimed: str, ended: tuple[str, ...]) -> tuple[sa.CheckConstraint, ...]:
+def _lease_checks(
+    known: tuple[str, ...], claimed: str, ended: tuple[str, ...], is_one_of: Callable[[tuple[str, ...]], str]
+) -> tuple[sa.CheckConstraint, ...]:
     return (
-        sa.CheckConstraint(_is_one_of(known), name="state"),
+        sa.CheckConstraint(is_one_of(known), name="state"),
         sa.CheckConstraint(f"(state = '{claimed}') = (lease_until IS NOT NULL)", name="lease"),
-        sa.CheckConstraint(f"({_is_one_of(ended)}) = (ended_at IS NOT NULL)", name="ended"),
+        sa.CheckConstraint(f"({is_one_of(ended)}) = (ended_at IS NOT NULL)", name="ended"),
     )
 
 
@@ -357,3 +364,8 @@ def _index(table: sa.Table, name: str, columns: tuple[Any, ...], *of_states: str
 def _is_one_of(names: tuple[str, ...]) -> str:
     quoted = ", ".join(f"'{name}'" for name in names)
     return f"state = {quoted}" if len(names) == 1 else f"state IN ({quoted})"
+
+
+def _equals_one_of(names: tuple[str, ...]) -> str:
+    """For the list of an IN, SQLite fills a temporary table at each write."""
+    return " OR ".join(f"state = '{name}'" for name in names)
