@@ -103,11 +103,13 @@ def read_text(name: str, bytes_max: int) -> str:
 
 
 def read_secret(name: str) -> str:
-    """Return the text of --secret-file. The error does not repeat the name, which may be the secret itself."""
+    """Return the text of --secret-file. The error repeats only what is clearly a path: it may be the secret."""
     try:
         return read_text(name, SECRET_BYTES_MAX).strip()
     except (InvalidEnvelope, Misconfigured) as error:
-        raise Misconfigured(str(error).replace(repr(name), "of --secret-file")) from None
+        is_path = name.endswith((".secret", ".key", ".txt")) or name.startswith(("./", "../", "/etc/", "/run/"))
+        path = f"{str(Path(name).absolute())!r} " if is_path else ""
+        raise Misconfigured(str(error).replace(repr(name), f"{path}of --secret-file")) from None
 
 
 def position(stream: BufferedReader) -> tuple[int, int | None]:

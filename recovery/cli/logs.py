@@ -10,13 +10,14 @@ from typing import Annotated, Final
 
 import typer
 
-from recovery import Queue
+from recovery import Explanation, Queue
 from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, TaskId, UrlOrService, explained, opened, when_there
 from recovery.cli.tasks import latest_retry
 from recovery.cli.terminal import harmless, one_line
 from recovery.model.logs import Log, without_colours
-from recovery.model.states import DONE, RUNNING, TASK_ENDED
-from recovery.model.suggestions import suggested
+from recovery.model.states import DONE, RUNNING, SUSPENDED, TASK_ENDED, TASK_OPEN
+from recovery.model.steps import StepKind
+from recovery.model.suggestions import for_this_database, suggested
 
 LOOK_SECONDS: Final = 0.5
 
@@ -85,9 +86,17 @@ class Printer:
         self._is_in_line = False
 
 
+def say_what_it_waits_for(story: Explanation, printer: Printer) -> None:
+    """Print why a task does not run, and how to follow its first open call."""
+    printer.remark(f"Waiting: {for_this_database(story.next)}")
+    calls = [step.task_id for step in story.steps if step.state in TASK_OPEN and step.kind != StepKind.ASK]
+    if calls and calls[0]:
+        printer.remark(f"For the call's output: {suggested('logs', calls[0][:ID_CHARACTERS], follow=True)}")
+
+
 def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
     """Print output as it comes, and what the task waits for whenever it does not run. Return the exit code."""
-    state = RUNNING
+    state, said = RUNNING, ""
     while True:
         # In this order: the last output is stored together with the end.
         story, log = when_there(lambda: (queue.explain(task_id), queue.logs(task_id)))
@@ -96,7 +105,8 @@ def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
         if story.task.state in TASK_ENDED:
             printer.remark(f"Ended: {story.ending}")
             return int(story.task.state != DONE)
-        if story.task.state not in (state, RUNNING):
-            printer.remark(f"Waiting: {story.next}")
-        state = story.task.state
+        # Between two looks, a suspended task can run and begin to wait for something else.
+        if story.task.state not in (state, RUNNING) or (story.task.state == SUSPENDED and story.next != said):
+            say_what_it_waits_for(story, printer)
+        state, said = story.task.state, story.next
         time.sleep(LOOK_SECONDS if state == RUNNING else 4 * LOOK_SECONDS)

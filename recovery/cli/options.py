@@ -94,8 +94,10 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
     try:
         return kind.open(url, table_prefix=table_prefix, **settings)
     except SchemaMismatch as error:
-        command = suggested("migrate", **database_options(url, table_prefix))
-        raise SchemaMismatch(str(error).replace("recovery migrate", command)) from error
+        options, text = database_options(url, table_prefix), str(error)
+        if options["url"] is None:
+            text = text.replace("Create it with:", "Name another with --url or RECOVERY_URL, or create it with:")
+        raise SchemaMismatch(text.replace("recovery migrate", suggested("migrate", **options))) from error
     except OSError as error:
         raise Misconfigured(f"{shown(url)} cannot be opened: {error.strerror}.") from error
 

@@ -216,6 +216,13 @@ class Processes:
             self._code = max(self._code, int(code not in (0, REPLACE)))
         else:
             job.start_at = time.monotonic() + (0 if code == REPLACE and not note else RESTART_SECONDS)
+        if code < 0 and not (job.is_over or self._signal or self._refusal):
+            self._report_kill(-code)
+
+    def _report_kill(self, number: int) -> None:
+        """Say that a process was killed, as by lack of memory. If it was idle, no task's error shows that."""
+        with suppress(OSError):
+            write_lines(2, [f"A process was killed by signal {number}, and will be replaced.\n".encode()])
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if not self._signal:

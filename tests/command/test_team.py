@@ -6,9 +6,12 @@ import signal
 import socket
 from pathlib import Path
 
+import psutil
 import pytest
 
 from recovery import Queue
+from recovery.cli.up.file import enter_team
+from recovery.cli.up.wiring import loose_ends
 from tests.plugins import commands
 from tests.plugins.commands import living, on_sqlite, wait_for
 from tests.plugins.ports import free_port
@@ -42,6 +45,7 @@ def test_a_wrong_key_or_value_is_named(command, monkeypatch):
         '["\\u001b"]\n': "[\\x1b]: A name has",
         GOOD + "slot = 2": "[good] slot: There is no such key. Did you mean slots?",
         GOOD + "check = true": "[good] check: There is no such key",
+        GOOD + 'timeout = "10m"': "timeout: It must be a number of seconds",
         GOOD + "slots = 0": "[good] slots: ",
         GOOD + "slots = [1]": "slots: It must be one",
         GOOD + "queue = []": "queue: It is empty",
@@ -81,6 +85,29 @@ def test_what_cannot_start_starts_and_stores_nothing(command):
         assert (queue.schedules(), queue.tasks()[0].attempts) == ([], 0)
 
 
+def test_errors_fit_the_file(command):
+    assert 'in `program`, for example: ["grok", ' in refusal(command, 'serve = false\n[a]\nagent = "acp"')
+    hook = '[webhook.w]\nkind = "github"\nto = "default"\nsecret-file = "w.secret"'
+    assert str(command.folder / "w.secret") in refusal(command, f"serve = false\n{GOOD}{hook}")
+
+
+def test_tables_that_lead_nowhere_get_a_warning(tmp_path, monkeypatch):
+    def warned(text):
+        Path("t.toml").write_text(text)
+        return [warning.split(": ")[1] for warning in loose_ends(enter_team("t.toml", {"url": "sqlite:///t.db"}))]
+
+    monkeypatch.chdir(tmp_path)
+    rest = SCHEDULE + '[webhook.w]\nkind = "github"\nto = "default"\nsecret-file = "s"\n[deliver.w]\nto = "sqlite://"\n'
+    assert warned(f'{GOOD}{rest}as = "w"') == warned(f'[a]\napp = "a:app"\n{rest}as = "me"') == []
+    expected = ["[schedule.a] to", "[webhook.w] to", "[webhook.w]", "[deliver.w] as"]
+    assert warned(f'serve = false\n{GOOD}queue = "other"\n{rest}as = "ww"') == expected
+
+
+def test_a_missing_default_database_says_how_to_name_another(command):
+    Path(command.url.removeprefix("sqlite:///")).unlink()
+    assert "--url or RECOVERY_URL" in command.run("status").err
+
+
 def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
     file = command.folder / "sub" / "team.toml"
     file.parent.mkdir()
@@ -94,6 +121,8 @@ def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
         first = queue.wait(queue.send("default", {}).task_id, 60)
         assert first.owner.startswith("alice@") and line_with(up.stdout, "done").startswith("alice | ")
         assert re.fullmatch(r"alice \| hi\\\w+bob\n", line_with(up.stderr, "bob"))
+        psutil.Process(first.result).children()[0].kill()
+        line_with(up.stderr, "alice | A process was killed by signal 9")
         os.kill(first.result, signal.SIGKILL)
         line_with(up.stderr, "alice | Ended with signal 9. Restarting.")
         assert queue.wait(queue.send("default", {}).task_id, 60).result not in (None, first.result)

@@ -121,6 +121,27 @@ def test_follow_prints_each_part_once(database_url, command, monkeypatch):
     assert [line.split(":")[0] for line in followed.err.splitlines()] == ["Waiting", "Progress", "Ended"]
 
 
+@on_sqlite
+def test_follow_names_each_call_and_question(database_url, command, monkeypatch):
+    def plan(payload, task):
+        task.call("assess", {})
+        task.ask("boss", "Go?")
+
+    def go_on(_):
+        for question in queue.questions():
+            queue.answer(question.task_id, "yes", by="boss")
+        Worker(queue, lambda _: 1, queues=["assess"]).run(once=True)
+        work(queue, plan)
+
+    with Queue.open(database_url, principal="shop") as queue:
+        queue.send("default", {}, message_id="m-1")
+        monkeypatch.setattr(logs_command, "time", type("Time", (), {"sleep": go_on}))
+        followed = command.run("logs", "-f", "m-1", "--url", database_url.replace(":///", ":////."))
+        _, call, hint, question, _ = followed.err.splitlines()
+        assert f"recovery logs {queue.tasks(queue='assess')[0].task_id[:12]} --follow --url" in hint
+    assert "'assess'" in call and "an answer from 'boss'" in question and "--url" in question
+
+
 def test_an_agents_events_become_lines_however_they_are_split(tmp_path, monkeypatch):
     blocks = [{"type": "text", "text": "Voilà"}, {"type": "tool_use", "name": "Bash", "input": {"command": "make"}}]
     events = [

@@ -112,7 +112,10 @@ class Member:
             yield
         except typer.BadParameter as error:
             keys = [key for key, parameter in parameters_of(self.kind).items() if parameter is error.param]
-            raise self._mistake(keys, error.message or "This key is required.") from error
+            sentence = error.message or "This key is required."
+            if keys and parameters_of(self.kind)[keys[0]].metavar == "SECONDS" and "not a valid" in sentence:
+                sentence = "It must be a number of seconds, like 600."
+            raise self._mistake(keys, sentence) from error
         except OSError as error:
             raise self._mistake(self._keys_in(str(error)), f"{error.strerror}: {error.filename!r}") from error
         except RecoveryError as error:
@@ -132,7 +135,8 @@ class Member:
         return named or [key for key in (["url"] if is_about_url else WORK_KEYS) if key in self.table]
 
     def _mistake(self, keys: list[str], sentence: str) -> Misconfigured:
-        sentence = sentence.replace("after --.", "with --program.")
+        sentence = sentence.replace("after --.", "with --program.").replace("after two dashes", "in --program")
+        sentence = re.sub(r"(?<=for example: )-- (.+)", lambda words: json.dumps(words[1].split()), sentence)
         if "recovery " not in sentence:  # A suggested command needs its dashes.
             sentence = re.sub(rf"--({'|'.join(parameters_of(self.kind))})(?![\w-])", r"`\1`", sentence)
         return Misconfigured(f"{self.place}{f' {keys[0]}' if keys else ''}: {sentence}")

@@ -19,6 +19,7 @@ from recovery.cli.options import database_options, opened, when_there
 from recovery.cli.up.file import TeamFile
 from recovery.cli.up.members import DELIVER, SCHEDULE, SERVE, WEBHOOK, WORK, Member
 from recovery.cli.up.output import Output
+from recovery.cli.up.wiring import loose_ends
 from recovery.errors import Misconfigured
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import is_service
@@ -39,6 +40,8 @@ def run_team(team: TeamFile, link_for: str) -> int:
         _store(member)
     if not is_service(team.url):
         when_there(partial(_note_others, team))
+    for warning in loose_ends(team):
+        print(f"Warning: {warning}", file=sys.stderr)
     return _Members(team.of(SERVE, DELIVER, WORK), link_for).run()
 
 
@@ -116,6 +119,9 @@ class _Members(Processes):
         if not (self._signal or job.is_over):
             cause = f"signal {-code}" if code < 0 else f"exit code {code}"
             self._output.say(self._names[job], f"Ended with {cause}. Restarting.")
+
+    def _report_kill(self, number: int) -> None:
+        """Leave it to `_after`, which names the member."""
 
     def _end_now(self) -> None:
         self._is_urgent = True  # A killed member could not give its tasks back, so it gets a second signal instead.
