@@ -93,7 +93,8 @@ def load_command(name: str) -> Any:
         parent.add_typer(function, name=name)
     else:
         kind = None if name in SERVICES else DatabaseCommand
-        parent.command(name, cls=kind, context_settings=CONTEXT_SETTINGS.get(name))(function)
+        usage = "[TEAM.toml] [OPTIONS]" if name == "up" else "[OPTIONS]"
+        parent.command(name, cls=kind, options_metavar=usage, context_settings=CONTEXT_SETTINGS.get(name))(function)
     return get_group(parent).commands[name]
 
 

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from recovery.errors import InvalidEnvelope, RecoveryError
+from recovery.errors import InvalidEnvelope, RateLimited, RecoveryError
 from recovery.http.problems import Answer, Problem, answering_errors, problem_of
 from recovery.http.service import Service
 from recovery.http.webhook_kinds import KINDS, Incoming
@@ -57,7 +57,10 @@ class WebhookApi:
                 raise outage
             return await self._call(self._store, incoming, data)
         except (Problem, RecoveryError) as error:
-            await self._refused(name, incoming.delivery_id, problem_of(error))
+            problem = problem_of(error)
+            if isinstance(error, RateLimited):  # The record is read later, when the seconds to wait no longer hold.
+                problem = Problem(problem.status, f"The rate of {error.rate} was used up.")
+            await self._refused(name, incoming.delivery_id, problem)
             raise
 
     async def _find(self, name: str) -> Webhook:

@@ -85,18 +85,22 @@ def test_what_cannot_start_starts_and_stores_nothing(command):
         assert (queue.schedules(), queue.tasks()[0].attempts) == ([], 0)
 
 
+def test_the_usage_line_has_the_file(command):
+    assert "[TEAM.toml]" in command.run("up", "--help").out.splitlines()[0]
+
+
 def test_errors_fit_the_file(command):
     assert 'in `program`, for example: ["grok", ' in refusal(command, 'serve = false\n[a]\nagent = "acp"')
     hook = '[webhook.w]\nkind = "github"\nto = "default"\nsecret-file = "w.secret"'
     assert str(command.folder / "w.secret") in refusal(command, f"serve = false\n{GOOD}{hook}")
 
 
-def test_tables_that_lead_nowhere_get_a_warning(tmp_path, monkeypatch):
+def test_tables_that_lead_nowhere_get_a_warning(command, monkeypatch):
     def warned(text):
         Path("t.toml").write_text(text)
         return [warning.split(": ")[1] for warning in loose_ends(enter_team("t.toml", {"url": "sqlite:///t.db"}))]
 
-    monkeypatch.chdir(tmp_path)
+    monkeypatch.chdir(command.folder)
     rest = SCHEDULE + '[webhook.w]\nkind = "github"\nto = "default"\nsecret-file = "s"\n[deliver.w]\nto = "sqlite://"\n'
     assert warned(f'{GOOD}{rest}as = "w"') == warned(f'[a]\napp = "a:app"\n{rest}as = "me"') == []
     expected = ["[schedule.a] to", "[webhook.w] to", "[webhook.w]", "[deliver.w] as"]

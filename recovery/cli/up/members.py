@@ -113,7 +113,7 @@ class Member:
         except typer.BadParameter as error:
             keys = [key for key, parameter in parameters_of(self.kind).items() if parameter is error.param]
             sentence = error.message or "This key is required."
-            if keys and parameters_of(self.kind)[keys[0]].metavar == "SECONDS" and "not a valid" in sentence:
+            if keys and parameters_of(self.kind)[keys[0]].metavar == "SECONDS" and "a valid" in sentence:
                 sentence = "It must be a number of seconds, like 600."
             raise self._mistake(keys, sentence) from error
         except OSError as error:
