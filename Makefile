@@ -103,7 +103,8 @@ baselines: setup ## measure again what the README shows, also in Docker, in abou
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench peers --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench sending latency --sqlite --embedded --earlier 2c0ea14 --only recovery,earlier,pgqueuer --rounds 5 --out benchmarks/baselines
-	$(BIN)/recovery bench waiting fan-out calls --sqlite --embedded --earlier cf9084e --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench waiting --sqlite --embedded --earlier cf9084e --out benchmarks/baselines
+	$(BIN)/recovery bench fan-out calls --sqlite --embedded --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench footprint memory status --sqlite --embedded --rows 1000000 --out benchmarks/baselines
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.

@@ -151,7 +151,7 @@ def latencies(worker: Worker, send: Callable[[], object], tasks: int) -> list[di
 
 
 def main(adapter: str, action: str, options_json: str = "{}") -> None:
-    """Run an action, and print its results."""
+    """Run an action, and print its results. After each, wait for a line of input, so that drivers can take turns."""
     options = json.loads(options_json)
     results = getattr(import_module(adapter), action)(os.environ["RECOVERY_URL"], **options)
     if action == "enqueue":
@@ -162,6 +162,7 @@ def main(adapter: str, action: str, options_json: str = "{}") -> None:
         results = [{"requests": options["tasks"], "requests_per_second": options["tasks"] / results}]
     for result in results:
         print(json.dumps(result), flush=True)
+        sys.stdin.readline()
 
 
 if __name__ == "__main__":

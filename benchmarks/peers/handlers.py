@@ -16,8 +16,8 @@ _waiting = 0
 
 
 def function(_payload: Any) -> None:
-    """Mark the time of the first task and of the last."""
-    if next(_numbers) in (1, TASKS):
+    """Mark the time of the first task and of the last, in each batch of so many tasks."""
+    if TASKS and next(_numbers) % TASKS in (0, 1):
         mark(time.monotonic())
 
 

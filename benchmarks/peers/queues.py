@@ -88,7 +88,7 @@ def measure(rows: Iterable[Row], action: str, database: Database, sizes: Sizes) 
 
 
 def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
-    """The results of one run of the driver, as they come."""
+    """The results of one run of the driver. It measures the next one only when that is asked for."""
     paths = [FOLDER]
     if not row.peer.packages:
         paths.append(
@@ -102,8 +102,13 @@ def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[
         tempfile.TemporaryFile("w+") as errors,
     ):
         environment = os.environ | {"RECOVERY_URL": url, "PYTHONPATH": os.pathsep.join(map(str, paths))}
-        with subprocess.Popen(command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=errors) as driver:
-            yield from map(json.loads, driver.stdout or ())
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, stderr=errors) as driver:
+            assert driver.stdin is not None
+            for line in driver.stdout or ():
+                yield json.loads(line)
+                with contextlib.suppress(BrokenPipeError):
+                    os.write(driver.stdin.fileno(), b"\n")
         if driver.returncode:
             errors.seek(0)
             raise subprocess.CalledProcessError(driver.returncode, command, stderr=errors.read())

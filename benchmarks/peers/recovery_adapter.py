@@ -78,24 +78,32 @@ def loop_over_batches(queue, threads):
         return time.perf_counter() - started
 
 
-def plain_tasks(url, tasks, parked=0):
+def plain_tasks(url, tasks, turns, parked=0):
     with opened(url) as queue:
         if parked:
             park(url, queue, parked)
         done = 0
-        for handler, slots, count in (("function", 1, tasks // 2 + 1), ("coroutine", 500, tasks * 10)):
-            store(queue, range(3 * parked + done, 3 * parked + done + count))
+        for handler, slots, count in (("function", 1, tasks // 40 + 2), ("coroutine", 500, min(tasks, 10_000))):
             vacuum(url)
-            with work(handler, slots, count) as worker:
-                worker.wait_until(lambda: len(marks()) == 2, every_seconds=0.1)
-            check_done(queue, done := done + count)
-            first, last = marks()
-            MARKS.unlink()
             reconcile_ms = 1000 * in_threads(lambda _: queue.reconcile(), 1, 1)
-            yield {"slots": slots, "tasks_per_second": (count - 1) / (last - first), "reconcile_ms": reconcile_ms}
+            with work(handler, slots, count) as worker:
+                for _ in range(turns):
+                    rate = count / one_turn(queue, worker, range(done, done := done + count))
+                    yield {"slots": slots, "tasks_per_second": rate, "reconcile_ms": reconcile_ms}
+            check_done(queue, done)
         if {queue.counts().open.get(state, 0) for state in ("suspended", "blocked")} != {parked}:
             print("Tasks that had to wait did not.", file=sys.stderr)
             sys.exit(TASKS_WRONG)
+
+
+def one_turn(queue, worker, numbers):
+    """Store tasks in one commit. Return the seconds from the first call of a handler until the last task is done."""
+    batch = [Envelope(f"plain-{number}", SENDER, {"number": number}) for number in numbers]
+    last = queue.receive_all(batch, AuthContext(SENDER))[-1].task_id
+    worker.wait_until(lambda: len(marks()) == 2 and queue.task(last).state == "done", every_seconds=0.002)
+    seconds = time.monotonic() - marks()[0]
+    MARKS.unlink()
+    return seconds
 
 
 def park(url, queue, count):
