@@ -7,10 +7,11 @@ import sqlalchemy as sa
 
 from recovery import Queue
 from recovery.testing import run_claimable, sent
+from recovery.worker import Worker, chores
 from tests.faults.places import at_commit, lose_answer
 from tests.faults.test_plans import analyse, engine, fill, rows_read  # noqa: F401 - a fixture
 from tests.plugins.queues import SETTINGS
-from tests.plugins.steps import Firm
+from tests.plugins.steps import Firm, started
 from tests.upgrade.samples import run_script
 
 
@@ -61,3 +62,13 @@ def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, 
         assert queue.cancel(task_id)
         assert queue.cancel(queue.retry(task_id).task_id, chain=True)
     assert not found
+
+
+def test_11_9_a_worker_sweeps_by_itself(open_queue, database_url, monkeypatch):
+    """It wakes a caller whose call was ended as an earlier release does it."""
+    monkeypatch.setattr(chores, "SWEEP_SECONDS", 0.05)
+    queue = open_queue(principal="firm", clock=None)
+    task_id = started(queue, lambda payload, task: task.call("part", {}), expires_in=60)
+    run_script(database_url, "UPDATE tasks SET state = 'done', ended_at = 1 WHERE queue = 'part';")
+    Worker(queue, lambda payload: "woken", queues=["request"]).run(drain=True)
+    assert queue.task(task_id).result == "woken"
