@@ -50,8 +50,8 @@ class WebhookApi:
             return handshake
         try:
             data = await incoming.signed_body()
-        except Problem as problem:
-            raise outage or problem from None  # The secret may have changed.
+        except Problem as refusal:
+            raise outage or refusal from None  # The secret may have changed.
         try:
             if outage:
                 raise outage
