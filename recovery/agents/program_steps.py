@@ -46,9 +46,9 @@ def prepare_steps(run: Path, search_path: str | None) -> None:
         (run / name).mkdir()
     quick = shlex.join([sys.executable, "-IS", step_commands.__file__])
     installed = shutil.which("recovery", path=search_path)
-    whole = shlex.join([str(Path(installed).absolute())] if installed else [sys.executable, "-P", "-m", "recovery"])
+    full = shlex.join([str(Path(installed).absolute())] if installed else [sys.executable, "-P", "-m", "recovery"])
     verbs, launcher = "|".join(step_commands.DESCRIPTIONS), run / "bin" / "recovery"
-    launcher.write_bytes(os.fsencode(f'#!/bin/sh\ncase $1 in {verbs}) exec {quick} "$@";; esac\nexec {whole} "$@"\n'))
+    launcher.write_bytes(os.fsencode(f'#!/bin/sh\ncase $1 in {verbs}) exec {quick} "$@";; esac\nexec {full} "$@"\n'))
     launcher.chmod(0o700)
 
 

@@ -1,4 +1,4 @@
-"""`recovery demo --team`: one request goes through a real team's file, with scripts in place of agents."""
+"""`recovery demo --team`: runs one request through a team from a TOML file, with scripts in place of agents."""
 
 from __future__ import annotations
 

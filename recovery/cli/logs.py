@@ -96,7 +96,7 @@ def say_what_it_waits_for(story: Explanation, printer: Printer) -> None:
 
 def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
     """Print output as it comes, and what the task waits for whenever it does not run. Return the exit code."""
-    state, said = RUNNING, ""
+    state, last_next = RUNNING, ""
     while True:
         # In this order: the last output is stored together with the end.
         story, log = when_there(lambda: (queue.explain(task_id), queue.logs(task_id)))
@@ -106,7 +106,7 @@ def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
             printer.remark(f"Ended: {story.ending}")
             return int(story.task.state != DONE)
         # Between two looks, a suspended task can run and begin to wait for something else.
-        if story.task.state not in (state, RUNNING) or (story.task.state == SUSPENDED and story.next != said):
+        if story.task.state not in (state, RUNNING) or (story.task.state == SUSPENDED and story.next != last_next):
             say_what_it_waits_for(story, printer)
-        state, said = story.task.state, story.next
+        state, last_next = story.task.state, story.next
         time.sleep(LOOK_SECONDS if state == RUNNING else 4 * LOOK_SECONDS)

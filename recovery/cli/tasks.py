@@ -95,8 +95,8 @@ def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) ->
         error = task.reason or (task.last_error if task.state in TASK_OPEN else None)
         request = f"for {requests[task.task_id]!r}" if task.task_id in requests else ""
         remarks = [f"  {text}" for text in (request, one_line(error)) if text]
-        whole = line + "".join(remarks)
-        print(whole if cell_len(whole) <= width() else "\n".join([line, *map(cut, remarks)]))
+        joined = line + "".join(remarks)
+        print(joined if cell_len(joined) <= width() else "\n".join([line, *map(cut, remarks)]))
 
 
 def show(
@@ -125,8 +125,8 @@ def show(
     # A service does not know by which URL it is called.
     stories = [replace(story, next=for_this_database(story.next)) for story in (explanation, retry) if story]
     if as_json:
-        whole = asdict(stories[0]) | ({"log": asdict(log)} if log else {})
-        print(json.dumps(whole | ({"latest_retry": asdict(stories[1])} if retry else {})))
+        document = asdict(stories[0]) | ({"log": asdict(log)} if log else {})
+        print(json.dumps(document | ({"latest_retry": asdict(stories[1])} if retry else {})))
         return
     print("\n\n".join(wrapped(str(story)) for story in stories))
     for line in log_lines(log, latest) if log else ():

@@ -27,7 +27,7 @@ def states(queue):
 
 
 def test_12_1_one_at_a_time_in_order_of_receipt(queue, engine):
-    """Priority does not overtake within a key. Other keys and queues go on, and a free key leaves no row."""
+    """Priority does not reorder a key's tasks. Other keys and queues go on, and a free key leaves no row."""
     for priority, name in enumerate("abc"):
         send(queue, name, priority=priority)
     first = queue.claim("w")

@@ -32,7 +32,7 @@ def release(payload, task):
     return task.call("publish", {"parts": parts})
 
 def work(payload, task, claim):
-    time.sleep(0.05)
+    time.sleep(0.05)  # So that a kill can hit a running handler.
     if claim.queue == "release":
         return release(payload, task)
     if claim.queue == "publish":
@@ -97,7 +97,7 @@ class Company:
         moments, end = sorted(moments, reverse=True), time.monotonic() + PATIENCE_SECONDS
         restart_at = len(moments) // 2
         while time.monotonic() < end:
-            time.sleep(self.random.uniform(0.05, 0.2))
+            time.sleep(self.random.uniform(0.05, 0.2))  # So that the kills come at any moment.
             with contextlib.suppress(Busy, CommitUnknown, Unavailable):
                 counts = self.queue.counts()
                 if not any(counts.open.values()):

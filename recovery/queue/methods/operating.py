@@ -24,7 +24,7 @@ class Operating(MethodsBase):
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
         `by` and `why` are recorded. For a task that was retried, this cancels the latest retry. Its open calls and
-        questions are cancelled too. With `chain`, so is every open task below it, also if it has ended itself; the
+        questions are cancelled too. With `chain`, so is every open task below it, even if it has ended itself; the
         result then says whether any task was cancelled.
         """
         if chain:

@@ -119,4 +119,4 @@ class Sending(MethodsBase):
         )
 
     def _check_may_send(self, names: Sequence[str]) -> None:
-        """Raise Misconfigured if a token lacks the right to send to these. The database itself has no rights."""
+        """Raise Misconfigured if the token may not send to these queues. Direct database access needs no token."""
