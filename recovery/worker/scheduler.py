@@ -220,6 +220,7 @@ class Scheduler:
                 self._conclude([attempt], [Updated(LOST, attempt.claim.fence, reason=ending.error)])
             elif ending.update.then or ending.kind is not Kind.DONE or attempt.claim.message_id.startswith(CALL_PREFIX):
                 self._is_work_announced = True
+            self._is_work_announced |= self._drain  # Any end can pass a key on, and a drain may not wait for a notice.
 
     def _next_batch(self) -> list[Attempt]:
         batch: list[Attempt] = []

@@ -159,3 +159,12 @@ def test_mistakes_are_refused_before_any_claim(queue, app):
     app.on_start(lambda: 1 / 0)
     with pytest.raises(Misconfigured, match="on_start has raised ZeroDivisionError"):
         run_claimable(queue, app)
+
+
+def test_run_claimable_runs_the_next_task_of_a_key(open_queue):
+    """With a manual clock, no notice tells a worker with free slots that the key has passed."""
+    queue, app = open_queue(principal="shop"), App()
+    app.handler("billing", slots=4)(lambda payload: None)
+    for _ in range(3):
+        queue.send("billing", {}, key="customer-7")
+    assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"] * 3
