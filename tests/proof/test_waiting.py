@@ -92,6 +92,16 @@ class Company:
         for index in range(len(self.workers)):
             self.kill(index)
 
+    def has_attempts_to_spare(self):
+        """A task that loses three workers rightly fails, so the killer waits for one that may have lost two."""
+        return all(task.attempts < 2 for task in self.queue.tasks(limit=1_000) if task.ended_at is None)
+
+    def answer_some(self):
+        """Only a few at a time, so that there is work left for the last kills."""
+        for question in self.queue.questions("boss")[:3]:
+            is_even = int(question.payload["question"].removeprefix("Publish ")[:-1]) % 2 == 0
+            self.queue.answer(question.task_id, "yes" if is_even else "no", by="boss")
+
     def run(self, moments=()):
         """Until nothing is open. Something fails whenever as many tasks are done as one of the `moments` says."""
         moments, end = sorted(moments, reverse=True), time.monotonic() + PATIENCE_SECONDS
@@ -100,16 +110,15 @@ class Company:
             time.sleep(self.random.uniform(0.05, 0.2))  # So that the kills come at any moment.
             with contextlib.suppress(Busy, CommitUnknown, Unavailable):
                 counts = self.queue.counts()
-                if not any(counts.open.values()):
+                if not moments and not any(counts.open.values()):
                     return
-                if moments and counts.ended["done"] >= moments[-1]:
+                if not moments or counts.ended["done"] < moments[-1]:
+                    self.answer_some()
+                elif self.has_attempts_to_spare():
                     moments.pop()
                     self.kill(self.random.randrange(len(self.workers)))
                     if len(moments) == restart_at:
                         self.restart_database()
-                for question in self.queue.questions("boss"):
-                    is_even = int(question.payload["question"].removeprefix("Publish ")[:-1]) % 2 == 0
-                    self.queue.answer(question.task_id, "yes" if is_even else "no", by="boss")
         pytest.fail(f"Still open: {self.queue.counts().open}")
 
 
@@ -134,8 +143,8 @@ def check_releases(command, server, arguments, workers, requests=REQUESTS):
         (command.folder / "mended").touch()
         queue.retry(task_ids[0])
         company.run()
-        results = [queue.wait(task_id, 0).result for task_id in task_ids]
-        assert results == ["published", "not published"] * (requests // 2)
+        ended = [queue.wait(task_id, 0) for task_id in task_ids]
+        assert [task.reason or task.result for task in ended] == ["published", "not published"] * (requests // 2)
         published = {file.name for file in command.folder.glob("published *")}
         assert published == {f"published {name}" for name in range(0, requests, 2)}
         assert Counter(task.state for task in sent(queue, "code")) == {"done": 2 * requests, "failed": 1}
