@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, TypeVar
 
 import sqlalchemy as sa
 
@@ -12,8 +13,9 @@ from recovery.repositories.cancellations import CancellationRepository
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.tasks import TaskRepository
 from recovery.storage.settings import Settings
-from recovery.storage.transactions import Savepoints, Transactions
+from recovery.storage.transactions import Savepoints, Transactions, Work
 
+T = TypeVar("T")
 CALLERS_MAX: Final = 100
 """Of one transaction."""
 
@@ -24,26 +26,21 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
     def callers(connection: sa.Connection) -> CallerRepository:
         return CallerRepository(connection, settings)
 
-    def wake(connection: sa.Connection) -> None:
-        callers(connection).wake(forgotten[:CALLERS_MAX])
+    def in_batches(find: Work[Sequence[T]], mend: Callable[[Sequence[T], sa.Connection], None]) -> None:
+        found = transactions.read(find, by_index=True)
+        for first in range(0, len(found), CALLERS_MAX):
+            transactions.write(partial(mend, found[first : first + CALLERS_MAX]), repeatable=True)
 
     ended = transactions.read(lambda connection: callers(connection).ended_with_open_calls(), by_index=True)
     cancel_calls(transactions, settings, ended, None)
-    forgotten = transactions.read(lambda connection: callers(connection).suspended_without_calls(), by_index=True)
-    while forgotten:
-        transactions.write(wake, repeatable=True)
-        forgotten = forgotten[CALLERS_MAX:]
-    _pass_keys(transactions, settings)
-
-
-def _pass_keys(transactions: Transactions, settings: Settings) -> None:
-    def pass_keys(connection: sa.Connection) -> None:
-        TaskRepository(connection, settings).pass_keys(names[:CALLERS_MAX])
-
-    names = transactions.read(lambda connection: KeyRepository(connection, settings).abandoned(), by_index=True)
-    while names:
-        transactions.write(pass_keys, repeatable=True)
-        names = names[CALLERS_MAX:]
+    in_batches(
+        lambda connection: callers(connection).suspended_without_calls(),
+        lambda numbers, connection: callers(connection).wake(numbers),
+    )
+    in_batches(
+        lambda connection: KeyRepository(connection, settings).abandoned(),
+        lambda names, connection: TaskRepository(connection, settings).pass_keys(names),
+    )
 
 
 def cancel_calls(runner: Transactions | Savepoints, settings: Settings, callers: Sequence[int], by: str | None) -> None:
