@@ -44,7 +44,7 @@ def upgrade() -> None:
         check = f"CONSTRAINT ck_{tasks}_state"
         op.execute(f"ALTER TABLE {tasks} DROP {check}, ADD {check} CHECK ({IS_KNOWN})")
     op.add_column(tasks, sa.Column("caller", sa.BigInteger))
-    op.execute(f"CREATE INDEX ix_{tasks}_parked ON {tasks} (deadline, state, queue) WHERE state IN ({PARKED})")
+    op.execute(f"CREATE INDEX ix_{tasks}_parked ON {tasks} (deadline, state, queue) WHERE {with_or(PARKED)}")
     op.execute(f"CREATE INDEX ix_{tasks}_open_calls ON {tasks} (caller) WHERE caller IS NOT NULL AND ended_at IS NULL")
     op.create_table(
         f"{prefix}task_steps",

@@ -63,11 +63,12 @@ class Endpoint(NamedTuple):
     description: dict[str, Any]
 
 
-def schema_of(kind: Any) -> dict[str, Any]:
-    """Describe a type of Python as it stands in JSON."""
+def schema_of(kind: Any, *, without: str = "") -> dict[str, Any]:
+    """Describe a type of Python as it stands in JSON. `without` is a field that is not sent."""
     if is_dataclass(kind):
         hints = get_type_hints(kind)
-        return fields({name: schema_of(hints[name]) | meaning(name) for name in current_fields(kind)})
+        names = [name for name in current_fields(kind) if name != without]
+        return fields({name: schema_of(hints[name]) | meaning(name) for name in names})
     if get_origin(kind) is UnionType:
         schemas = [schema_of(each) for each in get_args(kind)]
         is_simple = all(schema.keys() == {"type"} for schema in schemas)

@@ -37,7 +37,8 @@ def run_exchange(queue: Queue, body: dict[str, Any], access: Access) -> dict[str
     for updated in answer.updated:
         if updated.state == LOST:  # The true reason says what has become of the task, and a claim can be guessed.
             updated.reason = "the task has ended, or another worker may have it"
-    return asdict(answer)
+    # Row numbers would tell a client how many tasks others have sent.
+    return {name: value for name, value in asdict(answer).items() if name != "numbers"}
 
 
 def pauses_of(body: dict[str, Any], access: Access) -> list[WorkerPause] | None:

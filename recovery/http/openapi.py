@@ -151,7 +151,7 @@ def exchange_schemas() -> dict[str, Any]:
         "Log": fields({}, schema_of(Log)["properties"]),
         "Demand": fields({"queues": names | {"minItems": 1}, "limit": INTEGER | {"minimum": 1, "maximum": BATCH_MAX}}),
         "Exchange": fields({}, exchange),
-        "Exchanged": fields(schema_of(Exchanged)["properties"] | {"claims": list_of("Claim")}),
+        "Exchanged": fields(schema_of(Exchanged, without="numbers")["properties"] | {"claims": list_of("Claim")}),
         "Pause": fields({"queue": KEY}, {"reason": TEXT, "until": {"type": ["number", "null"]}}),
     }
 

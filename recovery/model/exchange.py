@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
@@ -73,6 +73,7 @@ class Exchange:
     """What a worker asks for. Demands never get a task that must run alone.
 
     Such a task is looked for in `isolated_from`, and claimed in place of all demands if the worker `is_idle`.
+    `numbers` are those of earlier answers. They save the lookup of task ids, which slows down as the inbox grows.
     """
 
     owner: str
@@ -80,6 +81,7 @@ class Exchange:
     demands: Sequence[Demand] = ()
     isolated_from: Sequence[str] = ()
     is_idle: bool = False
+    numbers: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -87,10 +89,11 @@ class Exchanged:
     """An answer for each update, and the new claims.
 
     `is_isolated` says that the only claim must run alone. `must_drain` says that nothing was claimed, because such a
-    task has waited too long for an idle worker.
+    task has waited too long for an idle worker. `numbers` has the row number of each claimed task, by its id.
     """
 
     updated: tuple[Updated, ...]
     claims: tuple[Claim, ...] = ()
     is_isolated: bool = False
     must_drain: bool = False
+    numbers: Mapping[str, int] = field(default_factory=dict)

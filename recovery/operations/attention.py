@@ -26,7 +26,7 @@ from recovery.repositories.journal import RETRY
 from recovery.repositories.schedules import ScheduleRepository
 from recovery.repositories.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.storage.clock import NOW
-from recovery.storage.schema import in_state, is_parked, is_running
+from recovery.storage.schema import in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
 
 BAD_END_HOURS: Final = 24
@@ -147,7 +147,7 @@ class _Survey(Repository):
         if not any(status.asked for status in queues):
             return
         tasks = self.tables.tasks
-        is_open = is_parked(tasks, states.ASKED) & (tasks.c.deadline > self.now)
+        is_open = in_state(tasks, states.ASKED) & (tasks.c.deadline > self.now)
         counts = sa.select(tasks.c.queue, sa.func.count()).where(is_open).group_by(tasks.c.queue)
         for person, count in sorted(self.fetch(counts)):
             sentence = f"{'1 question waits' if count == 1 else f'{count} questions wait'} for {person!r}"

@@ -77,8 +77,6 @@ def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
     is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
     if state == states.RETRYING:
         return in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
-    if state in states.TASK_PARKED:
-        return is_parked(tasks, state)
     if state == states.PENDING:
         return in_state(tasks, state) | is_lost
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
@@ -129,7 +127,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
 
 def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict[str, int]]:
     """Count the parked tasks by queue and state."""
-    counted = sa.select(tasks.c.queue, tasks.c.state, sa.func.count()).where(in_state(tasks, *states.TASK_PARKED))
+    counted = sa.select(tasks.c.queue, tasks.c.state, sa.func.count()).where(is_parked(tasks))
     counts: dict[str, dict[str, int]] = {}
     for row in connection.execute(counted.group_by(tasks.c.queue, tasks.c.state)):
         counts.setdefault(row.queue, {})[row.state] = row[2]
@@ -164,7 +162,8 @@ def find_task(connection: sa.Connection, settings: Settings, text: object) -> st
         raise NotFound(text)
 
     def task_ids(condition: sa.ColumnElement[bool]) -> list[str]:
-        newest = sa.select(inbox.c.task_id).where(condition).order_by(inbox.c.number.desc()).limit(MATCHES_MAX)
+        # Ordered by an expression, so that no plan walks through all numbers.
+        newest = sa.select(inbox.c.task_id).where(condition).order_by(-inbox.c.number).limit(MATCHES_MAX)
         return list(connection.execute(newest).scalars())
 
     # An index answers this, and not LIKE.

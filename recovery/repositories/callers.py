@@ -16,7 +16,7 @@ from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.leases import decisive_columns, with_time
 from recovery.storage import topics
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import is_parked
+from recovery.storage.schema import in_state
 
 
 class CallerRepository(Repository):
@@ -52,7 +52,7 @@ class CallerRepository(Repository):
     def suspended_without_calls(self) -> Sequence[int]:
         """Return the numbers of the suspended tasks that have no open call."""
         tasks = self.tables.tasks
-        forgotten = sa.select(tasks.c.number).where(is_parked(tasks, states.SUSPENDED), _has_no_open_call(tasks))
+        forgotten = sa.select(tasks.c.number).where(in_state(tasks, states.SUSPENDED), _has_no_open_call(tasks))
         return self.execute(forgotten).scalars().all()
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
+
+import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, Update, Updated
@@ -13,6 +15,7 @@ from recovery.model.validation import checked_text
 from recovery.repositories.keys import KeyRepository, keys_of
 from recovery.repositories.logs import LogRepository
 from recovery.repositories.steps import StepRefused, StepRepository
+from recovery.storage.settings import Settings
 
 DRAIN_AFTER_SECONDS: Final = 10.0
 """How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
@@ -21,14 +24,17 @@ DRAIN_AFTER_SECONDS: Final = 10.0
 class ExchangeRepository(StepRepository):
     """Applies the updates of a worker, and claims its next tasks."""
 
-    _callers: set[int] | None = None
-    """Those of the calls that the updates have ended so far. They are woken together, to keep the order of locks."""
+    def __init__(self, connection: sa.Connection, settings: Settings) -> None:
+        super().__init__(connection, settings)
+        self._callers: set[int] | None = None
+        """Those of the calls that the updates have ended. They are woken together, to keep the order of locks."""
+        self._claimed_numbers: dict[str, int] = {}
 
     def exchange(self, exchange: Exchange) -> Exchanged:
         """Apply all updates, then claim."""
         owner = checked_text(exchange.owner, "owner")
         self._callers = callers = set[int]()
-        updated = self._apply_all(exchange.updates)
+        updated = self._apply_all(exchange.updates, exchange.numbers)
         self._callers = None
         self._wake(callers)
         if exchange.isolated_from and (rows := self.lock_isolated(exchange.isolated_from)):
@@ -39,7 +45,12 @@ class ExchangeRepository(StepRepository):
         claims: list[Claim] = []
         for demand in exchange.demands:
             claims += self.claim_batch(owner, demand.limit, demand.queues, with_isolated=False)
-        return Exchanged(updated, tuple(claims))
+        return Exchanged(updated, tuple(claims), numbers=self._claimed_numbers)
+
+    def claim_locked(self, rows: Sequence[Any], owner: str) -> list[Claim]:
+        claims = super().claim_locked(rows, owner)
+        self._claimed_numbers |= {row.task_id: row.number for row in rows}
+        return claims
 
     def _wake(self, callers: set[int]) -> None:
         if self._callers is not None:
@@ -47,9 +58,9 @@ class ExchangeRepository(StepRepository):
         elif callers:
             super()._wake(callers)
 
-    def _apply_all(self, updates: Sequence[Update]) -> tuple[Updated, ...]:
+    def _apply_all(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> tuple[Updated, ...]:
         """Renewals and results are the usual updates, and share their statements."""
-        rows = self._lock_with_keys(updates)
+        rows = self._without_busy_keys(self._lock_free(updates, numbers), updates)
         lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
         skipped = [update.claim.task_id for update in updates if update.claim.task_id not in rows]
         unlocked = self.stored_batch(skipped) if skipped else {}
@@ -81,9 +92,14 @@ class ExchangeRepository(StepRepository):
         self._end(states.DONE, finished)
         return tuple(answers)
 
-    def _lock_with_keys(self, updates: Sequence[Update]) -> dict[str, Any]:
-        """Lock the tasks that are free. Leave out those whose end needs a key that a sender keeps locked."""
-        rows = self.lock([update.claim.task_id for update in updates], skip_locked=True)
+    def _lock_free(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> dict[str, Any]:
+        """Lock the tasks that nobody else has locked. After a restore, a number may belong to another task."""
+        task_ids = [update.claim.task_id for update in updates]
+        rows = self.lock_by_number([numbers[task_id] for task_id in task_ids if task_id in numbers])
+        return rows | self.lock([task_id for task_id in task_ids if task_id not in rows], skip_locked=True)
+
+    def _without_busy_keys(self, rows: dict[str, Any], updates: Sequence[Update]) -> dict[str, Any]:
+        """Leave out the tasks whose end needs a key that a sender keeps locked."""
         needs = {
             row.task_id: keys_of([row, *update.then])
             for update in updates

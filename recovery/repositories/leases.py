@@ -22,7 +22,7 @@ from recovery.repositories.journal import JournalRepository, Kind
 from recovery.storage import backends, topics
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables, in_state, overdue_at
+from recovery.storage.schema import Tables, in_state, is_parked, overdue_at
 
 OVERDUE_MAX: Final = 100
 """How many overdue rows a claim updates first (clause 3.6)."""
@@ -63,6 +63,13 @@ class LeaseRepository(Repository):
             **among_parameter("task_ids", known),
         )
         return {row.task_id: row for row in rows}
+
+    def lock_by_number(self, numbers: Sequence[int]) -> dict[str, Any]:
+        """Like `lock` with `skip_locked`, for rows whose numbers are known."""
+        if not numbers:
+            return {}
+        lock = _lock_numbers(self.tables, self.table, is_one=len(numbers) == 1)
+        return {row.task_id: row for row in self.fetch(lock, **among_parameter("numbers", numbers))}
 
     def lock_valid(self, task_id: str, claim: Claim | Delivery) -> Any:
         """Lock the row of a claim, and return it. Raises Fenced if the claim is not valid."""
@@ -184,6 +191,13 @@ def _lock_rows(tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bo
 
 
 @cache
+def _lock_numbers(tables: Tables, table: sa.Table, *, is_one: bool) -> sa.Select[Any]:
+    task_id = sa.select(tables.inbox.c.task_id).where(tables.inbox.c.number == table.c.number).label("task_id")
+    rows = sa.select(task_id, *decisive_columns(table)).where(is_among(table.c.number, "numbers", is_one=is_one))
+    return with_time(rows.with_for_update(of=table, key_share=True, skip_locked=True))
+
+
+@cache
 def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> list[sa.Select[Any]]:
     """Lock the rows that are overdue for longest. Those that others have locked are left to them."""
     limit = sa.bindparam("limit", type_=sa.Integer)
@@ -202,7 +216,7 @@ def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnE
     rows = sa.select(*columns).correlate(None)
     queries = [rows.where(is_overdue(table, open_states)).order_by(overdue_at(table))]
     if "deadline" in table.c:
-        is_late = in_state(table, *states.TASK_PARKED) & (table.c.deadline <= NOW_ONCE)
+        is_late = is_parked(table) & (table.c.deadline <= NOW_ONCE)
         queries.append(rows.where(is_late).order_by(table.c.deadline))
     return queries
 

@@ -14,7 +14,7 @@ from recovery.repositories.callers import CallerRepository
 from recovery.repositories.task_rows import as_task, stored_tasks
 from recovery.repositories.tasks import TaskRepository
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import is_parked
+from recovery.storage.schema import in_state
 
 ANSWER_BYTES_MAX: Final = 65_536
 
@@ -26,7 +26,7 @@ class QuestionRepository(TaskRepository):
         """Return the questions that can be answered, the oldest first."""
         tasks, caller = self.table, self.table.alias("asking")
         caller_ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
-        wanted = [is_parked(tasks, states.ASKED), tasks.c.deadline > NOW_ONCE, caller_ended_at.is_(None)]
+        wanted = [in_state(tasks, states.ASKED), tasks.c.deadline > NOW_ONCE, caller_ended_at.is_(None)]
         if to is not None:
             wanted.append(tasks.c.queue == checked_text(to, "to"))
         # With "+ 0", the database finds the rows by their state, and not by their numbers.

@@ -16,7 +16,7 @@ from recovery.model.options import STORED_OPTIONS
 from recovery.repositories.base import is_among
 from recovery.repositories.leases import claimable_rows
 from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables, in_state
+from recovery.storage.schema import Tables, in_state, is_parked
 
 TASK_FIELDS: Final = frozenset(Task.__slots__)
 CLAIMED_OPTIONS: Final = tuple(name for name in STORED_OPTIONS if name in Claim.__slots__)
@@ -96,7 +96,7 @@ def tasks_by_id(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
 def any_open(tasks: sa.Table, queues: Sequence[str]) -> sa.Select[Any]:
     """Select whether these queues have an open task."""
     of_queues = sa.exists().where(tasks.c.queue.in_(queues))
-    any_parked = of_queues.where(in_state(tasks, *states.TASK_PARKED), tasks.c.state != states.ASKED)
+    any_parked = of_queues.where(is_parked(tasks), tasks.c.state != states.ASKED)
     return sa.select(of_queues.where(in_state(tasks, *states.TASK_ACTIVE)) | any_parked)
 
 

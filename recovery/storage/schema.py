@@ -76,9 +76,9 @@ def is_running(tasks: sa.Table) -> sa.ColumnElement[bool]:
     return in_state(tasks, *states.TASK_ACTIVE) & in_state(tasks, states.RUNNING)
 
 
-def is_parked(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
-    """Whether a task is in this one of the parked states, with the whole condition of their index."""
-    return in_state(tasks, state) & in_state(tasks, *states.TASK_PARKED)
+def is_parked(tasks: sa.Table) -> sa.ColumnElement[bool]:
+    """Whether a task is in any parked state, written as in their index. A query for one of them can use it too."""
+    return sa.or_(*(in_state(tasks, state) for state in states.TASK_PARKED))
 
 
 def overdue_at(table: sa.Table) -> sa.ColumnElement[float]:
@@ -151,7 +151,9 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     _index(table, "claimable", claimable, states.PENDING)
     _index(table, "overdue", (Grouping(overdue_at(table)),), *states.TASK_ACTIVE)  # PostgreSQL wants the parentheses.
     _index(table, "bad_ends", (table.c.state, table.c.ended_at), *states.TASK_BAD_ENDS)
-    _index(table, "parked", (table.c.deadline, table.c.state, table.c.queue), *states.TASK_PARKED)
+    _index(
+        table, "parked", (table.c.deadline, table.c.state, table.c.queue), condition=_equals_one_of(states.TASK_PARKED)
+    )
     _index(table, "blocked", (table.c.queue, table.c.key, table.c.number), states.BLOCKED)
     _index(table, "open_calls", (table.c.caller,), condition="caller IS NOT NULL AND ended_at IS NULL")
     where = sa.text("state = 'pending' AND isolated_at IS NOT NULL")

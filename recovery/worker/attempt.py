@@ -93,6 +93,8 @@ class Attempt:
     ending: Ending | None = None
     ended_at: float | None = None
     ledger_offset = -1
+    number: int | None = None
+    """That of the task's row, if the exchange has named it."""
     log: Log | None = None
     """What the handler has reported. Each report replaces the object."""
     stored_log: Log | None = None

@@ -7,7 +7,7 @@ import math
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from queue import Empty, SimpleQueue
@@ -182,7 +182,7 @@ class Scheduler:
         try:
             self._conclude(batch, answer.updated)
         finally:
-            self._start(answer.claims)
+            self._start(answer.claims, answer.numbers)
         return bool(answer.claims) or any(updated.state != LOCKED for updated in answer.updated)
 
     @contextmanager
@@ -241,7 +241,9 @@ class Scheduler:
         return batch
 
     def _storing(self, batch: Sequence[Attempt]) -> Exchange:
-        return Exchange(self._worker.owner, [update for attempt in batch if (update := self._unstored[attempt].update)])
+        updates = [update for attempt in batch if (update := self._unstored[attempt].update)]
+        numbers = {attempt.claim.task_id: attempt.number for attempt in batch if attempt.number is not None}
+        return Exchange(self._worker.owner, updates, numbers=numbers)
 
     def _plan(self, batch: Sequence[Attempt]) -> Exchange:
         """Return the exchange that stores these endings, and claims what the worker may start."""
@@ -305,7 +307,7 @@ class Scheduler:
             self._worker.ledger.remove(attempt)
         return self._unstored.pop(attempt)
 
-    def _start(self, claims: Sequence[Claim]) -> None:
+    def _start(self, claims: Sequence[Claim], numbers: Mapping[str, int]) -> None:
         """Give new claims their slots, and call their handlers."""
         worker, now = self._worker, self._worker.now()
         attempts = [Attempt(claim, self._slots_of[claim.queue], now, worker.is_stopping) for claim in claims]
@@ -314,6 +316,7 @@ class Scheduler:
         for attempt in attempts:
             worker.on_claim(attempt.claim)
         for attempt in attempts:
+            attempt.number = numbers.get(attempt.claim.task_id)
             attempt.slots.occupy(attempt.claim)
             if worker.ledger is not None:
                 worker.ledger.add(attempt)

@@ -60,6 +60,27 @@ def test_4_13_coroutines_share_one_loop(queue, slots, is_wrapped):
     assert all(task.result == task.message_id for task in queue.tasks())
 
 
+def test_4_12_a_result_reaches_its_own_task(queue, engine):
+    """Also if the task's row number has become another's, as it can after a failover that loses commits."""
+    fill(queue, 2)
+
+    def renumber():
+        with engine.begin() as connection:
+            for table in ("inbox", "tasks"):
+                connection.exec_driver_sql(f"UPDATE {table} SET number = 10 + number")
+                connection.exec_driver_sql(f"UPDATE {table} SET number = 13 - number")
+
+    barrier = threading.Barrier(2, renumber, PATIENCE_SECONDS)
+
+    def handler(payload):
+        if barrier.wait():
+            wait_for(lambda: queue.counts().ended["done"])
+        return handlers.claim.message_id
+
+    drain(queue, handler, slots=2)
+    assert {task.message_id: task.result for task in queue.tasks()} == {"m-0": "m-0", "m-1": "m-1"}
+
+
 def test_4_12_one_commit_for_each_task(own_queue, engine):
     """With one slot, the result and the next claim share it, and the handler runs in the caller's thread."""
     fill(own_queue, 5)
