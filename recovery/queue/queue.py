@@ -141,7 +141,7 @@ class Queue(Database, Methods, HasSession):
         return self._watches.end(task_id, wake)
 
     def _ended(self, task_id: str, by: Actor) -> Task | None:
-        return self._transactions.read(lambda connection: self._tasks(connection).ended(task_id, by))
+        return self._transactions.read(lambda connection: self._tasks(connection).ended(task_id, by), by_index=True)
 
     def dispatch_once(
         self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None
@@ -208,7 +208,9 @@ class Queue(Database, Methods, HasSession):
             return repository(connection, self.settings).update_if_overdue(task_id)
 
         updated = 0
-        for task_id in self._transactions.read(lambda connection: repository(connection, self.settings).overdue_ids()):
+        for task_id in self._transactions.read(
+            lambda connection: repository(connection, self.settings).overdue_ids(), by_index=True
+        ):
             try:
                 updated += self._transactions.write(update)
             except StatementFailed as error:  # Every other error speaks of the database, not of this row.

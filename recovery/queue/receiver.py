@@ -43,7 +43,9 @@ class Receiver(Database, FormerRun):
 
     def seen(self, reply_id: str) -> bool:
         """Whether the receipt of a reply is stored. Ask this before you deliver a dead reply again."""
-        return self._transactions.read(lambda connection: ReceiptRepository(connection, self.settings).seen(reply_id))
+        return self._transactions.read(
+            lambda connection: ReceiptRepository(connection, self.settings).seen(reply_id), by_index=True
+        )
 
     def effect_count(self) -> int:
         """Return how many replies are stored. Each has taken effect once."""

@@ -107,7 +107,7 @@ class ReceiptRepository(Repository):
 
     def seen(self, reply_id: str) -> bool:
         """Whether the receipt of a reply is stored."""
-        return self._methods._runner.read(lambda connection: self._on(connection).seen(reply_id))
+        return self._methods._runner.read(lambda connection: self._on(connection).seen(reply_id), by_index=True)
 
     def effect_count(self) -> int:
         """Return how many replies are stored."""

@@ -47,15 +47,14 @@ class Transactions:
     """Runs work in transactions of the library. Can be shared between threads, and used after a fork."""
 
     def __init__(self, engine: sa.Engine, busy_seconds: float) -> None:
-        self.engine = engine
+        self.engine = backends.without_row_logs(engine)
         self._backend = backends.backend_of(engine)
         self._busy_seconds = busy_seconds
         self._is_closed = False
-        self._engines: dict[Begin, sa.Engine] = {}
         reset_after_fork(self)
 
     def read(self, work: Work[R], *, by_index: bool = False) -> R:
-        """Run work that only reads."""
+        """Run work that only reads. `by_index` is for lookups, whose plan may date from when the tables were empty."""
         return self._run(work, Begin(False, self._busy_seconds, self._busy_seconds, by_index), repeatable=False)
 
     def write(
@@ -73,13 +72,6 @@ class Transactions:
         """
         begin = Begin(True, self._busy_seconds, row_lock_seconds or self._busy_seconds, by_index)
         return self._run(work, begin, repeatable=repeatable)
-
-    def _engine_for(self, begin: Begin) -> sa.Engine:
-        """Return the engine with the option for this kind of transaction."""
-        if begin not in self._engines:
-            engine = self.engine.execution_options(**{BEGIN_OPTION: begin})
-            self._engines[begin] = backends.without_row_logs(engine)
-        return self._engines[begin]
 
     def close(self) -> None:
         """Refuse all later calls."""
@@ -114,7 +106,7 @@ class Transactions:
         phase: Phase = "connect"
         connection = None
         try:
-            connection = self._engine_for(begin).connect()
+            connection = self.engine.connect().execution_options(**{BEGIN_OPTION: begin})
             phase = "begin"
             transaction = connection.begin()  # The backend's `on_begin` sends BEGIN.
             phase = "work"
@@ -180,8 +172,8 @@ class Savepoints:
         if BEGIN_OPTION not in connection.get_execution_options():
             self._guarded(lambda: self._backend.check_caller(connection))
 
-    def read(self, work: Work[R]) -> R:
-        """Run work that only reads."""
+    def read(self, work: Work[R], **_: Any) -> R:
+        """Run work that only reads. The options of `Transactions.read` do not apply."""
         return self._guarded(lambda: self._in_savepoint(work))
 
     def write(self, work: Work[R], **_: Any) -> R:

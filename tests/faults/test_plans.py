@@ -8,7 +8,8 @@ import re
 import pytest
 import sqlalchemy as sa
 
-from recovery import Queue, open_engine
+from recovery import App, Queue, open_engine
+from recovery.testing import run_claimable
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.upgrade.samples import run_script
@@ -49,6 +50,12 @@ def analyse(engine):
         connection.exec_driver_sql("ANALYZE")
 
 
+def work(queue, slots):
+    app = App()
+    app.handler("default", slots=slots)(lambda _: None)
+    return run_claimable(queue, app)
+
+
 def call_everything(queue, name):
     """Send, claim, end and deliver some messages, also when there is nothing to claim."""
     for number in range(8):
@@ -60,11 +67,16 @@ def call_everything(queue, name):
     queue.cancel(queue.claim("w").task_id)
     queue.finish_batch([(claim, 1) for claim in queue.claim_batch("w", 10)])
     assert queue.claim("w") is None
+    for slots in (1, 3):
+        queue.receive_all([envelope(f"{name} {slots} {number}") for number in range(3)], AUTH)
+        assert len(work(queue, slots)) == 3
     queue.settle(queue.claim_reply("d", ["agent-b", "agent-a"]), delivered=True)
     while delivery := queue.claim_reply("d"):
         queue.settle(queue.renew_reply(delivery), delivered=True)
-        queue.explain(delivery.reply_id.removeprefix("reply:"))
-    queue.reconcile()
+        # Often enough for PostgreSQL to keep its plans.
+        for look_up in (queue.explain, queue.task, queue.logs, lambda task_id: queue.wait(task_id, 0)):
+            look_up(delivery.reply_id.removeprefix("reply:"))
+        queue.reconcile()
 
 
 @pytest.fixture
@@ -131,6 +143,26 @@ def test_12_2_a_long_line_is_not_read(backend, engine, database_url, clock, anal
         queue.receive(envelope("skipped", key="k", if_open="skip"), AUTH)
         queue.finish(queue.claim("w"), 1)
     assert (bool(found), queue.task("task 1005000").state) == (False, "pending")
+
+
+@pytest.mark.parametrize("analysed", ["when empty", "when full"])
+def test_a_worker_reads_no_task_that_waits(backend, engine, database_url, clock, analysed):
+    """Suspended, asked and blocked tasks of its queue cost it nothing."""
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    if analysed == "when empty":
+        analyse(engine)
+    fill(engine)
+    run_script(
+        database_url,
+        "DELETE FROM outbox; UPDATE tasks SET lease_until = NULL, ended_at = NULL,"
+        " state = CASE state WHEN 'done' THEN 'suspended' WHEN 'running' THEN 'asked' ELSE 'blocked' END;",
+    )
+    if analysed == "when full":
+        analyse(engine)
+    queue.receive_all([envelope(str(number)) for number in range(4)], AUTH)
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+        assert len(work(queue, slots=3)) == 4
+    assert not found
 
 
 def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url, clock):

@@ -24,7 +24,7 @@ class Reading(MethodsBase):
 
     def task(self, task_id: str) -> Task | None:
         """Return a task, or None for an unknown id."""
-        return self._runner.read(lambda connection: self._tasks(connection).task(task_id))
+        return self._runner.read(lambda connection: self._tasks(connection).task(task_id), by_index=True)
 
     def tasks(
         self,
@@ -62,7 +62,7 @@ class Reading(MethodsBase):
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is pending or running."""
-        return self._runner.read(lambda connection: self._tasks(connection).has_open(queues))
+        return self._runner.read(lambda connection: self._tasks(connection).has_open(queues), by_index=True)
 
     def workers(self) -> list[WorkerStatus]:
         """List the workers of the last hour."""
@@ -81,11 +81,13 @@ class Reading(MethodsBase):
         `task_id` may also be 8 or more first characters of the id, or the message id. Raises NotFound unless exactly
         one task matches.
         """
-        return self._runner.read(lambda connection: explain(connection, self.settings, task_id))
+        return self._runner.read(lambda connection: explain(connection, self.settings, task_id), by_index=True)
 
     def logs(self, task_id: str) -> Log | None:
         """Return the progress and the last output of a task, or None if it is unknown or has reported nothing."""
-        return self._runner.read(lambda connection: LogRepository(connection, self.settings).find(task_id))
+        return self._runner.read(
+            lambda connection: LogRepository(connection, self.settings).find(task_id), by_index=True
+        )
 
     def overview(self, *, sender: str | None = None) -> Overview:
         """Return what needs attention, the open tasks of each queue, and the workers that are alive.

@@ -30,7 +30,9 @@ class Waiting(MethodsBase):
 
     def _steps(self, claim: Claim, step: int | None = None) -> list[StepItem]:
         """For `Worker`: return all steps of a task without their large values, or one step whole."""
-        return self._runner.read(lambda connection: StepRepository(connection, self.settings).of_claim(claim, step))
+        return self._runner.read(
+            lambda connection: StepRepository(connection, self.settings).of_claim(claim, step), by_index=True
+        )
 
     def _add_once(self, claim: Claim, step: NewStep) -> None:
         """For `Worker`: store the result of a function. The steps that wait are stored by an exchange."""
