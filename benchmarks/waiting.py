@@ -17,7 +17,7 @@ from .peers.queues import Row, measure
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     """Let the rows take turns, with one slot and then with 500: a shared machine's speed changes within seconds."""
     beside = f"recovery beside {sizes.rows:,} suspended and {sizes.rows:,} blocked"
-    options = {"turns": max(2, sizes.tasks // 80)}
+    options = {"turns": {"function": max(2, sizes.tasks // 16), "coroutine": max(2, sizes.tasks // 40)}}
     rows = (
         Row("earlier", "recovery {earlier}", queues.EARLIER, 1, options),
         Row("recovery", "recovery", queues.RECOVERY, 1, options),

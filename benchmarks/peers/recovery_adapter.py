@@ -87,7 +87,7 @@ def plain_tasks(url, tasks, turns, parked=0):
             vacuum(url)
             reconcile_ms = 1000 * in_threads(lambda _: queue.reconcile(), 1, 1)
             with work(handler, slots, count) as worker:
-                for _ in range(turns):
+                for _ in range(turns[handler]):
                     rate = count / one_turn(queue, worker, range(done, done := done + count))
                     yield {"slots": slots, "tasks_per_second": rate, "reconcile_ms": reconcile_ms}
             check_done(queue, done)
