@@ -116,7 +116,12 @@ class ProgramSteps:
         if request["verb"] == "ask":
             items = [replay.ask(request["to"], request["question"], request["choices"], expires_in)]
         else:
-            messages = [Message(request["to"], payload, expires_in=expires_in) for payload in request["payloads"]]
+            options = {name: request[name] for name in ("max_attempts", "priority") if request[name] is not None}
+            if request["delay"] is not None:
+                options["delay"] = _seconds(request["delay"])
+            messages = [
+                Message(request["to"], payload, expires_in=expires_in, **options) for payload in request["payloads"]
+            ]
             items = replay.call(messages) if messages else []
         return self._printed(items, as_json=request["json"])
 

@@ -59,6 +59,7 @@ Continued = Annotated[
 ]
 Key = Annotated[str | None, typer.Option("--key", metavar="KEY", help=OPTIONS["key"].description)]
 IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="skip|replace", help=OPTIONS["if_open"].description)]
+Attempts = Annotated[int | None, typer.Option(metavar="NUMBER", help="How often each task is tried.  [default: 3]")]
 
 
 def send(
@@ -71,6 +72,7 @@ def send(
     continued: Continued = None,
     key: Key = None,
     if_open: IfOpen = None,
+    max_attempts: Attempts = None,
     text_option: Text = None,
     file_option: File = None,
     payload: Payload = None,
@@ -97,6 +99,8 @@ def send(
     with opened(Queue, url, table_prefix, **own) as queue:
         sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait)
         sending.options |= {"key": key, "if_open": if_open}
+        if max_attempts is not None:
+            sending.options["max_attempts"] = max_attempts
         if continued is not None:
             sending.continue_task(continued, source)
         elif source.file is None:
@@ -216,7 +220,7 @@ class Sending:
         """Store a text as the continuation of a task."""
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
-        if any(self.options.values()):
+        if any(value is not None for value in self.options.values()):
             raise typer.BadParameter("A continuation has the key and other options of its task. Leave them out.")
         task = explained(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):

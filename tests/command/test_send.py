@@ -3,6 +3,7 @@ import signal
 
 import pytest
 
+from recovery import Queue
 from tests.plugins.commands import line, on_sqlite, wait_for
 
 SECRET = "c4n4ry"
@@ -84,3 +85,13 @@ def test_a_key_is_for_the_text_and_for_lines_without_their_own(command):
     command.run(*keyed, stdin="\n".join([line("a"), line("b"), line("c", key="own")]))
     counts = command.counts()
     assert (counts.open["pending"], counts.open["blocked"], counts.ended["cancelled"]) == (2, 1, 1)
+
+
+@on_sqlite
+def test_max_attempts_is_for_a_text_and_the_default_of_a_file(command):
+    send = ("send", "--as", "me", "--max-attempts")
+    command.run(*send, 1, "Pay.")
+    command.run(*send, 2, stdin=f"{line('a')}\n{line('b', max_attempts=5)}")
+    assert "from 1 to 10" in command.run(*send, 0, "Pay.").err
+    with Queue.open(command.url) as queue:
+        assert [task.max_attempts for task in queue.tasks(newest=False)] == [1, 2, 5]

@@ -60,7 +60,7 @@ class SharedClock(ManualClock):
         return self.shared.value
 
     def advance(self, seconds):
-        time.sleep(0.02)
+        time.sleep(0.02)  # An idle worker would otherwise spin.
 
 
 @pytest.mark.proof

@@ -74,6 +74,7 @@ def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
         ("ask boss", "failed", "required: QUESTION"),
         ("ask firm Go?", "failed", "cannot ask 'firm'"),
         ("call code --payload 1", "failed", "must be a JSON object"),
+        ("call code Fix --max-attempts 0", "failed", "from 1 to 10"),
         ("sleep soon", "failed", "like 30s"),
         ("once -- recovery sleep 1", "failed", "Two steps ran at the same time"),
         (r"once -- printf '\377'", "failed", "UTF-8"),
@@ -105,6 +106,13 @@ def test_a_failed_call_and_its_retry(queue, run, tmp_path):
     queue.retry(task.task_id)
     assert run(script).result == "end"
     assert json.loads((tmp_path / "call").read_text())["result"] == {"prompt": "Fix"}
+
+
+@on_sqlite
+def test_a_call_takes_the_options_of_a_message(queue, run):
+    run("recovery call pay Refund --max-attempts 1 --priority 7 --delay 2m")
+    (call,) = queue.tasks(queue="pay")
+    assert (call.max_attempts, call.priority, call.available_at) == (1, 7, 1120)
 
 
 @on_sqlite

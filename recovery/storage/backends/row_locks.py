@@ -11,7 +11,6 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from recovery.storage.backends.postgresql import LOCK_OR_STATEMENT_TIMEOUT
 
-"""PostgreSQL reports a lock timeout as a cancellation if the statement has begun to wait for its next lock."""
 SWAP_TIMEOUT: Final = sa.text(
     "WITH old AS MATERIALIZED (SELECT current_setting('lock_timeout') AS timeout) "
     "SELECT timeout, set_config('lock_timeout', :timeout, true) FROM old"
@@ -36,6 +35,7 @@ def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: 
             lock()
             connection.execute(SWAP_TIMEOUT, {"timeout": before})
     except sa.exc.DBAPIError as error:
+        # PostgreSQL reports a lock timeout as a cancellation if the statement has begun to wait for its next lock.
         if getattr(error.orig, "sqlstate", None) not in LOCK_OR_STATEMENT_TIMEOUT:
             raise
         return False
