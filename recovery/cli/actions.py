@@ -6,13 +6,13 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import redirect_stdout
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated
 
 import typer
 
 from recovery import NotFound, Queue, RecoveryError, Reply, Task, WrongState
-from recovery.cli.begun_calls import BegunCalls
+from recovery.cli.begun_calls import BegunCalls, RetriedCallers, warn_before_retry
 from recovery.cli.filters import with_filter
 from recovery.cli.options import (
     ID_CHARACTERS,
@@ -29,6 +29,7 @@ from recovery.cli.options import (
 from recovery.cli.progress import ProgressBar
 from recovery.model.canonical import reply_id
 from recovery.model.filters import TaskFilter
+from recovery.model.labels import label
 from recovery.model.states import CANCELLED, DEAD
 from recovery.model.suggestions import suggested
 from recovery.queue.selection import RETRY_BATCH, found, to_cancel, to_retry
@@ -65,6 +66,8 @@ def retry(
         raise typer.BadParameter("Name one task, or choose tasks with --state.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
+            task_id = explained(queue, task_id).task_id
+            warn_before_retry(queue, task_id)
             names = named(queue, task_id, dry_run=dry_run)
         else:
             if not (dry_run or is_service(url)):
@@ -162,7 +165,9 @@ def replay(
 
 def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
     """Return the message ids of the tasks to retry. If only calls fit the filter, say what to do instead."""
-    names = message_ids(to_retry(queue, wanted))
+    callers = RetriedCallers(queue)
+    names = message_ids(callers.noting(to_retry(queue, wanted)))
+    callers.warn()
     if not names and (call := next(found(queue, wanted), None)):
         command = suggested("show", str(call.caller)[:ID_CHARACTERS])
         print(f"Only calls and questions fit. Retry their callers instead. See one: {command}", file=sys.stderr)
@@ -175,12 +180,17 @@ def is_cancelled(queue: Queue, task_id: str) -> bool:
     return task is not None and task.state == CANCELLED
 
 
+def name_of(task: Task) -> str:
+    """Return the message id. That of a call or question would tell the user nothing."""
+    return task.message_id if task.caller is None else label(replace(task, payload=None))
+
+
 def named(queue: Queue, text: str, *, dry_run: bool) -> dict[str, str]:
     """Return the message id of one task by its task id. A dry run ends here."""
     task = explained(queue, text).task
     if dry_run:
         confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
-    return {task.task_id: task.message_id}
+    return {task.task_id: name_of(task)}
 
 
 def message_ids(tasks: Iterable[Task]) -> dict[str, str]:
@@ -188,7 +198,7 @@ def message_ids(tasks: Iterable[Task]) -> dict[str, str]:
     names = {}
     with ProgressBar() as bar:
         for task in tasks:
-            names[task.task_id] = task.message_id
+            names[task.task_id] = name_of(task)
             bar.update(f"{len(names):,} found")
     return names
 

@@ -117,6 +117,11 @@ class CommandGroups(TyperGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings | {"commands": LazyCommands()})
 
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        if args[:1] == ["tasks"]:  # Its name in Python. By its spelling, `ask` would be suggested.
+            ctx.fail("No such command 'tasks'. Did you mean 'list'?")
+        return super().resolve_command(ctx, args)
+
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         longest = max(map(len, FUNCTIONS))
         for heading, group in GROUPS.items():

@@ -160,7 +160,7 @@ class Service:
         """Return the story of a task from `find_visible`, without what the principal may not see."""
         story = await self.call(self.queue.explain, task.task_id)
         if task.payload is None:
-            return replace(story, task=without_payload(story.task), steps=())
+            return replace(story, task=without_payload(story.task), steps=(), uncertain_calls=())
         if access.operates or is_worker_of(task, access):
             return story
         steps = (

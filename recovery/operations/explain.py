@@ -21,7 +21,16 @@ from recovery.model.suggestions import in_quotes
 from recovery.operations.attention import obstacle_in
 from recovery.operations.key_stories import place_in_line, with_blocking
 from recovery.operations.listing import find_task
-from recovery.operations.step_status import TEXT_CHARACTERS, StepStatus, as_status, step_lines, step_rows, waiting_for
+from recovery.operations.step_status import (
+    TEXT_CHARACTERS,
+    StepStatus,
+    as_status,
+    step_lines,
+    step_rows,
+    uncertain_calls,
+    waiting_for,
+    warning_of,
+)
 from recovery.repositories import JournalRepository, OutboxRepository, TaskRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import CANCEL, REPLAY, REPLY, RETRY, TASK, Kind, kind_of
@@ -57,7 +66,10 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The story of one task at the time `as_of`: four facts, what happens next, all state changes, and its steps."""
+    """The story of one task at the time `as_of`: four facts, what happens next, all state changes, and its steps.
+
+    `uncertain_calls` are those that a retry would repeat, although they had begun their only attempt.
+    """
 
     task_id: str
     as_of: float
@@ -70,6 +82,7 @@ class Explanation:
     reply: Reply | None
     timeline: tuple[Transition, ...]
     steps: tuple[StepStatus, ...] = ()
+    uncertain_calls: tuple[StepStatus, ...] = ()
 
     def __post_init__(self) -> None:
         numbered = (replace(change, seq=seq, task_id=self.task_id) for seq, change in enumerate(self.timeline, 1))
@@ -142,6 +155,8 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
     stored_steps = step_rows(repository, row.number)
     steps = tuple(map(as_status, stored_steps))
     calls = [step for step in stored_steps if step.caller == row.number]
+    can_retry = task.state not in (*states.TASK_OPEN, states.DONE) and not (task.retried_as or task.caller)
+    uncertain = tuple(uncertain_calls(repository, stored_steps)) if can_retry else ()
     return Explanation(
         task_id=task_id,
         as_of=row.now,
@@ -153,12 +168,14 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
         or place_in_line(repository, row)
         or _next_of_parked(task, steps, row.now)
         or _next_of_failed_call(task)
+        or _next_of_uncertain(task, uncertain)
         or _waits_for(connection, settings, task, row.now)
         or _next(task, reply, row.now, settings),
         task=task,
         reply=reply,
         timeline=tuple(sorted(_timeline(row, reply_row, task, attempts, calls), key=lambda change: change.at)),
         steps=steps,
+        uncertain_calls=uncertain,
     )
 
 
@@ -312,6 +329,10 @@ def _next_of_failed_call(task: Task) -> str | None:
     if task.caller is None or task.state not in states.TASK_BAD_ENDS:
         return None
     return f"its caller handles this, or fails too; see: recovery show {task.caller[:12]}"
+
+
+def _next_of_uncertain(task: Task, calls: Sequence[StepStatus]) -> str | None:
+    return f"{warning_of(calls)}; check that before you run: recovery retry {task.task_id[:12]}" if calls else None
 
 
 def _latest_retry(repository: TaskRepository, task: Task) -> str | None:

@@ -64,7 +64,8 @@ def step_rows(repository: Repository, number: int) -> list[Any]:
     rows = sa.select(
         *steps.c["step", "item", "kind", "content", "called"],
         sa.case((steps.c.kind == StepKind.SLEEP.value, steps.c.value)).label("wake_at"),
-        *map(of_call, (tasks.c.state, tasks.c.ended_at, tasks.c.caller, inbox.c.message_id)),
+        *map(of_call, (*tasks.c["number", "state", "claimed_at", "ended_at", "caller"], inbox.c.message_id)),
+        of_call(tasks.c.attempts, tasks.c.max_attempts == 1).label("used_only_attempt"),
         *(of_call(column, is_question) for column in (inbox.c.payload, outbox.c.result, tasks.c.owner)),
     )
     return repository.fetch(rows.where(steps.c.number == number).order_by(steps.c.step, steps.c.item))
@@ -84,6 +85,23 @@ def as_status(row: Any) -> StepStatus:
         answer=shortened(json.loads(row.result), TEXT_CHARACTERS) if is_answered else None,
         by=row.owner if is_answered else None,
     )
+
+
+def uncertain_calls(repository: Repository, rows: Sequence[Any]) -> Iterator[StepStatus]:
+    """Yield the calls, at any depth, that a retry would repeat although they had begun their only attempt."""
+    for row in rows:
+        if row.step == rows[-1].step and row.state not in (None, states.DONE):
+            if row.used_only_attempt:
+                yield as_status(row)
+            elif row.claimed_at is not None:
+                yield from uncertain_calls(repository, step_rows(repository, row.number))
+
+
+def warning_of(calls: Sequence[StepStatus]) -> str:
+    """Say what a retry would repeat."""
+    name = f"{calls[0].target!r} (task {str(calls[0].task_id)[:12]})"
+    more = f", and {len(calls) - 1} more like it" if len(calls) > 1 else ""
+    return f"a retry repeats the call to {name}, whose only attempt may have had its effect{more}"
 
 
 def step_lines(steps: Sequence[StepStatus]) -> Iterator[str]:

@@ -65,6 +65,40 @@ def test_cancel_warns_of_a_running_call(firm, command, arguments):
     assert f"'pay' (task {running.task_id[:12]}) had begun" in ran.err
 
 
+@pytest.mark.parametrize("end", ["failed", "cancelled"])
+def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, end):
+    """Also for the call of a call, but not for one that is done, has not begun, or may be attempted again anyway."""
+    calls = [*[Message("pay", {}, max_attempts=1)] * 3, Message("check", {})]
+    app = app_of(request=lambda _, task: task.call("part", {}), part=lambda _, task: task.call_all(calls))
+    request = firm.send("request", {}, message_id="v2").task_id
+    run_claimable(firm, app)
+    done, begun = firm.claim_batch("w", 2, ["pay"])
+    firm.finish(done, "paid")
+    firm.fail(firm.claim("w", ["check"]), "no", retryable=False)
+    firm.cancel(firm.tasks(queue="pay", state="pending")[0].task_id)
+    if end == "cancelled":
+        firm.cancel(request)
+    else:
+        firm.fail(begun, "timed out")
+        run_claimable(firm, app)
+    story = firm.explain(request)
+    assert [call.task_id for call in story.uncertain_calls] == [begun.task_id]
+    assert begun.task_id[:12] in story.next
+    for arguments in (["v2", "--dry-run"], ["--state", end, "--dry-run"], ["v2"]):
+        ran = command.run("retry", *arguments)
+        assert (ran.code, ran.err.count("Warning"), begun.task_id[:12] in ran.err) == (0, 1, True)
+    assert "Warning" not in command.run("retry", "v2").err
+
+
+def test_cancel_names_a_call_by_its_place(firm, command):
+    started(firm, pay_both)
+    assert command.run("cancel", firm.tasks()[0].task_id).out == "cancelled  'pay: step 1, item 2'\n"
+
+
+def test_the_method_name_tasks_leads_to_list(command):
+    assert "Did you mean 'list'?" in command.run("tasks").err
+
+
 def test_lists_and_logs_tell_parts_and_retries_apart(firm, command):
     request = started(firm, pay_both, message_id="v2")
     run_claimable(firm, app_of(request=pay_both, pay=decline))
