@@ -62,7 +62,7 @@ test: setup ## run the tests on SQLite and PostgreSQL, in about five minutes
 	$(PYTEST) -n 4 $(TESTS)
 
 proof: setup ## run what takes long: planted faults, failover, full disks, PgBouncer, containers, the commands of the docs
-	$(PYTEST) -n 3 -m proof $(TESTS)
+	$(PYTEST) -n 3 --no-loadscope-reorder -m proof $(TESTS)
 
 # URL is a database of yours, IMAGE a PostgreSQL image for Docker. Without them: SQLite and a server of our own.
 TORTURE = $(BIN)/recovery torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED))
