@@ -99,7 +99,7 @@ bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--hel
 bench-peers: setup ## measure other queues beside this one
 	$(BIN)/recovery bench peers sending latency --sqlite --embedded --rounds 3 --out bench-report
 
-baselines: setup ## measure again what the README shows, also in Docker, in about half an hour
+baselines: setup ## measure again what the README shows, also in Docker, in about an hour
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench peers --sqlite --embedded --earlier 2c0ea14 --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench sending latency --sqlite --embedded --earlier 2c0ea14 --only recovery,earlier,pgqueuer --rounds 5 --out benchmarks/baselines
