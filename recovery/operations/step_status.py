@@ -13,6 +13,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.canonical import retried_task_id
 from recovery.model.labels import shortened
 from recovery.model.steps import StepItem, StepKind
 from recovery.repositories.base import Repository
@@ -93,7 +94,7 @@ def uncertain_calls(repository: Repository, rows: Sequence[Any]) -> Iterator[Ste
         if row.step == rows[-1].step and row.state not in (None, states.DONE):
             if row.used_only_attempt:
                 yield as_status(row)
-            elif row.claimed_at is not None:
+            elif row.claimed_at is not None or retried_task_id(row.message_id):  # Others have no steps.
                 yield from uncertain_calls(repository, step_rows(repository, row.number))
 
 

@@ -88,6 +88,9 @@ def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, 
         ran = command.run("retry", *arguments)
         assert (ran.code, ran.err.count("Warning"), begun.task_id[:12] in ran.err) == (0, 1, True)
     assert "Warning" not in command.run("retry", "v2").err
+    begun = firm.claim("w", ["pay"])
+    firm.cancel(request)  # No worker has claimed the retries of its callers.
+    assert begun.task_id[:12] in command.run("retry", "--state", "cancelled", "--dry-run").err
 
 
 def test_cancel_names_a_call_by_its_place(firm, command):

@@ -61,7 +61,7 @@ class Reading(MethodsBase):
         )
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Whether any task of these queues is pending or running."""
+        """Whether any task of these queues is open."""
         return self._runner.read(lambda connection: self._tasks(connection).has_open(queues), by_index=True)
 
     def workers(self) -> list[WorkerStatus]:
