@@ -66,9 +66,9 @@ def retry(
         raise typer.BadParameter("Name one task, or choose tasks with --state.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
-            task_id = explained(queue, task_id).task_id
-            warn_before_retry(queue, task_id)
-            names = named(queue, task_id, dry_run=dry_run)
+            story = explained(queue, task_id)
+            warn_before_retry(queue, story)
+            names = named(story.task, dry_run=dry_run)
         else:
             if not (dry_run or is_service(url)):
                 queue.reconcile()  # Without a worker, nobody has ended the tasks that are overdue.
@@ -110,7 +110,7 @@ def cancel(
         raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
     with opened(Queue, url, table_prefix) as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
         if task_id is not None:
-            names = named(queue, task_id, dry_run=dry_run)
+            names = named(explained(queue, task_id).task, dry_run=dry_run)
         else:
             names = message_ids(begun.noting(to_cancel(queue, wanted)))
             confirm(f"{counted(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
@@ -148,7 +148,7 @@ def replay(
         raise typer.BadParameter("Name one task, or choose replies with --all or --to.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
-            task_ids = list(named(queue, task_id, dry_run=dry_run))
+            task_ids = list(named(explained(queue, task_id).task, dry_run=dry_run))
         else:
             task_ids = [reply.task_id for reply in dead_replies(queue, recipient)]
             question = f"{counted(len(task_ids), 'reply')} dead: not delivered after many attempts."
@@ -181,13 +181,12 @@ def is_cancelled(queue: Queue, task_id: str) -> bool:
 
 
 def name_of(task: Task) -> str:
-    """Return the message id. That of a call or question would tell the user nothing."""
+    """Return the message id or, for a call or question, its queue and step."""
     return task.message_id if task.caller is None else label(replace(task, payload=None))
 
 
-def named(queue: Queue, text: str, *, dry_run: bool) -> dict[str, str]:
+def named(task: Task, *, dry_run: bool) -> dict[str, str]:
     """Return the message id of one task by its task id. A dry run ends here."""
-    task = explained(queue, text).task
     if dry_run:
         confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
     return {task.task_id: name_of(task)}

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Self
 
-from recovery import Queue, Task
+from recovery import Explanation, Queue, Task
 from recovery.cli.options import ID_CHARACTERS
 from recovery.cli.tasks import latest_retry, whole_chain
 from recovery.cli.terminal import wrapped
@@ -70,15 +70,14 @@ def warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Ite
             yield f"Warning: The call to {name} had begun, and may have had its effect."
 
 
-def warn_before_retry(queue: Queue, task_id: str) -> None:
+def warn_before_retry(queue: Queue, story: Explanation) -> None:
     """Warn if a retry would repeat a call that had begun its only attempt."""
-    story = queue.explain(task_id)
     if calls := (latest_retry(queue, story.task) or story).uncertain_calls:
         print(wrapped(f"Warning: For {story.task.message_id!r}, {warning_of(calls)}."), file=sys.stderr)
 
 
 class RetriedCallers:
-    """Finds those among many tasks that need such a warning, without a query for each."""
+    """Finds the tasks of a bulk retry that need a warning."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -86,7 +85,7 @@ class RetriedCallers:
         self._since = math.inf
 
     def noting(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Pass tasks through. A task with calls is a retry, or has had a claim that counts as no attempt."""
+        """Yield all tasks, and remember those that may have calls: retries, and tasks whose attempts were reset."""
         for task in tasks:
             if task.retry_of or (task.owner is not None and task.fence > task.attempts):
                 self._roots[task.task_id] = task.root or task.task_id
@@ -102,4 +101,4 @@ class RetriedCallers:
             roots &= {call.root for call in calls if call.max_attempts == 1}
         for task_id, root in self._roots.items():
             if root in roots:
-                warn_before_retry(self._queue, task_id)
+                warn_before_retry(self._queue, self._queue.explain(task_id))

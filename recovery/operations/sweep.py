@@ -27,9 +27,9 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
         return CallerRepository(connection, settings)
 
     def in_batches(find: Work[Sequence[T]], mend: Callable[[Sequence[T], sa.Connection], None]) -> None:
-        found = transactions.read(find, by_index=True)
-        for first in range(0, len(found), CALLERS_MAX):
-            transactions.write(partial(mend, found[first : first + CALLERS_MAX]), repeatable=True)
+        overlooked = transactions.read(find, by_index=True)
+        for first in range(0, len(overlooked), CALLERS_MAX):
+            transactions.write(partial(mend, overlooked[first : first + CALLERS_MAX]), repeatable=True)
 
     ended = transactions.read(lambda connection: callers(connection).ended_with_open_calls(), by_index=True)
     cancel_calls(transactions, settings, ended, None)

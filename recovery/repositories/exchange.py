@@ -60,7 +60,7 @@ class ExchangeRepository(StepRepository):
 
     def _apply_all(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> tuple[Updated, ...]:
         """Renewals and results are the usual updates, and share their statements."""
-        rows = self._without_busy_keys(self._lock_free(updates, numbers), updates)
+        rows = self._without_busy_keys(self._lock_available(updates, numbers), updates)
         lease_until = max((row.now for row in rows.values()), default=0.0) + self.settings.lease_seconds
         skipped = [update.claim.task_id for update in updates if update.claim.task_id not in rows]
         unlocked = self.stored_batch(skipped) if skipped else {}
@@ -92,8 +92,8 @@ class ExchangeRepository(StepRepository):
         self._end(states.DONE, finished)
         return tuple(answers)
 
-    def _lock_free(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> dict[str, Any]:
-        """Lock the tasks that nobody else has locked. After a restore, a number may belong to another task."""
+    def _lock_available(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> dict[str, Any]:
+        """Lock the tasks that nobody else has locked: by number, or by id if the number is unknown or outdated."""
         task_ids = [update.claim.task_id for update in updates]
         rows = self.lock_by_number([numbers[task_id] for task_id in task_ids if task_id in numbers])
         return rows | self.lock([task_id for task_id in task_ids if task_id not in rows], skip_locked=True)

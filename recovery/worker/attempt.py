@@ -94,7 +94,7 @@ class Attempt:
     ended_at: float | None = None
     ledger_offset = -1
     number: int | None = None
-    """That of the task's row, if the exchange has named it."""
+    """The task's row number, if the exchange has returned it."""
     log: Log | None = None
     """What the handler has reported. Each report replaces the object."""
     stored_log: Log | None = None

@@ -160,9 +160,9 @@ def test_a_worker_reads_no_task_that_waits(backend, engine, database_url, clock,
     if analysed == "when full":
         analyse(engine)
     queue.receive_all([envelope(str(number)) for number in range(4)], AUTH)
-    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as found:
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as scans:
         assert len(work(queue, slots=3)) == 4
-    assert not found
+    assert not scans
 
 
 def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url, clock):

@@ -93,7 +93,7 @@ class Company:
             self.kill(index)
 
     def has_attempts_to_spare(self):
-        """A task that loses three workers rightly fails, so the killer waits for one that may have lost two."""
+        """Whether a kill is safe now: it must not hit the third attempt of a task, which is its last."""
         return all(task.attempts < 2 for task in self.queue.tasks(limit=1_000) if task.ended_at is None)
 
     def answer_some(self):
