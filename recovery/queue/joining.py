@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
@@ -15,24 +14,21 @@ from recovery.queue.methods import Methods
 from recovery.storage.backends import backend_of, is_in_memory
 from recovery.storage.database import check_schema
 from recovery.storage.log import warn_once
+from recovery.storage.sessions import is_instance, savepoints_of
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions
 from recovery.storage.urls import without_secrets
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
-    from sqlalchemy.orm import Session, scoped_session
 
 R = TypeVar("R")
-Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
 AsyncBind: TypeAlias = "AsyncConnection | AsyncSession | async_scoped_session[Any]"
 
 
 def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> Methods:
     """Return the methods in the transaction of a connection or a session, once `check` has accepted it."""
-    if _is_a(bind, "sqlalchemy.orm", "scoped_session"):
-        bind = bind()
-    runner = (SessionSavepoints if _is_a(bind, "sqlalchemy.orm", "Session") else Savepoints)(bind, settings)
+    runner = savepoints_of(bind, settings)
     if check is not None:
         check(runner)
     return Methods(runner.settings, runner)
@@ -79,35 +75,13 @@ class CallerCheck:
         return backend is backend_of(own.engine) and backend.is_same_database(connection, own.engine, own.read)
 
 
-class SessionSavepoints(Savepoints):
-    """Runs work on the connection of a session. Like a query, this begins the session's transaction if need be."""
-
-    def __init__(self, session: Session, settings: Settings) -> None:
-        self._session = session
-        try:
-            connection = session.connection()
-        except sa.exc.UnboundExecutionError as error:
-            raise Misconfigured(
-                "The session has no default engine. Give on() the connection to the queue's database: "
-                'session.connection(bind_arguments={"bind": engine})'
-            ) from error
-        super().__init__(connection, settings)
-
-    def _guarded(self, work: Callable[[], R]) -> R:
-        def in_session() -> R:
-            self._session.connection()  # Only now does a session send the SAVEPOINT of its own `begin_nested`.
-            return work()
-
-        return super()._guarded(in_session)
-
-
 class AsyncJoined(AsyncMethods):
     """The methods in the transaction of an AsyncConnection or AsyncSession. They run in the event loop."""
 
     def __init__(self, bind: Any, open_queue: Callable[[], Awaitable[Any]]) -> None:
         if not is_async(bind):
             raise Misconfigured("AsyncQueue.on() takes an AsyncConnection or AsyncSession. For others, use a Queue.")
-        self._bind = bind() if _is_a(bind, "sqlalchemy.ext.asyncio", "async_scoped_session") else bind
+        self._bind = bind() if is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session") else bind
         self._open_queue = open_queue
         self._methods: Methods | None = None
 
@@ -121,9 +95,4 @@ class AsyncJoined(AsyncMethods):
 
 def is_async(bind: object) -> bool:
     """Whether this is a connection or a session for asyncio."""
-    return _is_a(bind, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession", "async_scoped_session")
-
-
-def _is_a(bind: object, module: str, *classes: str) -> bool:
-    """`isinstance` without an import: the ORM is slow to load, and asyncio needs greenlet."""
-    return any(isinstance(bind, getattr(sys.modules.get(module), name, ())) for name in classes)
+    return is_instance(bind, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession", "async_scoped_session")

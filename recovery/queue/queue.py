@@ -28,7 +28,7 @@ from recovery.model.validation import checked_seconds
 from recovery.operations import maintenance
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
-from recovery.queue.joining import AsyncBind, AsyncJoined, Bind, CallerCheck, is_async, joined
+from recovery.queue.joining import AsyncBind, AsyncJoined, CallerCheck, is_async, joined
 from recovery.queue.methods import GroupCommits, Methods
 from recovery.queue.runtime import NOT_OFFERED, DatabaseRuntime, Runtime
 from recovery.queue.waking import Alarm, Watches
@@ -36,6 +36,7 @@ from recovery.repositories import ClaimRepository, ReplyRepository, Unit
 from recovery.storage import watcher
 from recovery.storage.database import Database
 from recovery.storage.group_commit import GroupCommit
+from recovery.storage.sessions import Bind
 from recovery.storage.settings import SettingsArguments, is_service, url_or_default
 from recovery.storage.urls import read_url
 

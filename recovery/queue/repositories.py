@@ -14,11 +14,12 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.model.messages import Receipt, Transition
-from recovery.queue.joining import Bind, joined
+from recovery.queue.joining import joined
 from recovery.queue.methods import Methods
 from recovery.queue.receiver import with_own_errors
 from recovery.repositories import EffectRepository, Unit
 from recovery.repositories.receipts import Apply
+from recovery.storage.sessions import Bind
 from recovery.storage.settings import Settings
 
 P = ParamSpec("P")

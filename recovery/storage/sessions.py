@@ -1,0 +1,94 @@
+"""Work in a transaction of the caller that an ORM session has begun. The ORM is imported only if there is one."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured
+from recovery.storage.settings import Settings
+from recovery.storage.transactions import Savepoints, Work
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session, scoped_session
+
+R = TypeVar("R")
+Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
+
+
+def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
+    """Return what runs work in the transaction of a connection or a session. Raises Misconfigured."""
+    if is_instance(bind, "sqlalchemy.orm", "scoped_session"):
+        bind = bind()
+    return (SessionSavepoints if is_instance(bind, "sqlalchemy.orm", "Session") else Savepoints)(bind, settings)
+
+
+class SessionSavepoints(Savepoints):
+    """Runs work on the connection of a session. Like a query, this begins the session's transaction if need be."""
+
+    def __init__(self, session: Session, settings: Settings) -> None:
+        self._session = session
+        try:
+            connection = session.connection()
+        except sa.exc.UnboundExecutionError as error:
+            raise Misconfigured(
+                "The session has no default engine. Give on() the connection to the queue's database: "
+                'session.connection(bind_arguments={"bind": engine})'
+            ) from error
+        super().__init__(connection, settings)
+
+    def write(self, work: Work[R], **options: Any) -> R:
+        def announced(connection: sa.Connection) -> R:
+            _announce_write(self._session, self.settings.tables.tasks)
+            return work(connection)
+
+        return super().write(announced, **options)
+
+    def _guarded(self, work: Callable[[], R]) -> R:
+        def in_session() -> R:
+            self._session.connection()  # Only now does a session send the SAVEPOINT of its own `begin_nested`.
+            return work()
+
+        return super()._guarded(in_session)
+
+
+def _announce_write(session: Session, table: sa.Table) -> None:
+    """Show the session's listeners an ORM UPDATE of no rows. It is not sent to the database.
+
+    A transaction manager such as zope.sqlalchemy rolls a session back unless it has seen an ORM write.
+    """
+    if not session.dispatch.do_orm_execute:
+        return
+    from sqlalchemy.engine.result import null_result
+
+    def answer(_: object) -> sa.Result[Any]:
+        return null_result()
+
+    sa.event.listen(session, "do_orm_execute", answer)  # The last listener: its result ends the execution.
+    try:
+        session.execute(sa.update(_mapped_class(table)).where(sa.false()).values(number=table.c.number))
+    finally:
+        sa.event.remove(session, "do_orm_execute", answer)
+
+
+_mapped_classes: Final[dict[sa.Table, type]] = {}
+
+
+def _mapped_class(table: sa.Table) -> type:
+    """Return a class for a table, in a registry of its own. The application's `clear_mappers` may have undone it."""
+    from sqlalchemy.orm import registry
+
+    mapped = _mapped_classes.get(table)
+    if mapped is None or sa.inspect(mapped, raiseerr=False) is None:
+        mapped = type("RecoveryTask", (), {})
+        registry().map_imperatively(mapped, table)
+        _mapped_classes[table] = mapped
+    return mapped
+
+
+def is_instance(bind: object, module: str, *classes: str) -> bool:
+    """`isinstance` without an import: the ORM is slow to load, and asyncio needs greenlet."""
+    return any(isinstance(bind, getattr(sys.modules.get(module), name, ())) for name in classes)
