@@ -11,6 +11,7 @@ from recovery import handlers
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.cron import Cron
+from recovery.model.durations import Duration
 from recovery.model.functions import MAX_RETRIES_REMEDY, TaskFunction
 from recovery.model.inputs.schedules import NAME_BYTES_MAX
 from recovery.model.messages import DEFAULT_QUEUE, Claim
@@ -46,7 +47,7 @@ class Route:
     queues: tuple[str, ...]
     handler: handlers.Handler
     slots: int | None = None
-    timeout_seconds: float | None = None
+    timeout_seconds: Duration | None = None
     backoff: Backoff | None = None
     pause_after: int | None = None
     validates: bool = False
@@ -56,7 +57,7 @@ class Route:
     permanent: tuple[type[Exception], ...] = ()
     cron: Cron | None = None
     approval: str | None = None
-    approval_valid_seconds: float | None = None
+    approval_valid_seconds: Duration | None = None
 
     def __post_init__(self) -> None:
         check_guard(self.approval, self.approval_valid_seconds)
@@ -78,7 +79,7 @@ class FunctionRoutes:
     pause_after: int | None = None
     routes: dict[str, Route] = field(default_factory=dict)
     approval: str | None = None
-    approval_valid_seconds: float | None = None
+    approval_valid_seconds: Duration | None = None
 
 
 class TaskOptions(TypedDict, total=False):
@@ -88,13 +89,13 @@ class TaskOptions(TypedDict, total=False):
     name: str
     aliases: Sequence[str]
     max_attempts: int
-    timeout_seconds: float | None
-    backoff: Backoff | float | None
+    timeout_seconds: Duration | None
+    backoff: Backoff | Duration | None
     permanent: type[Exception] | tuple[type[Exception], ...]
     cron: str | None
     zone: str
     approval: str | None
-    approval_valid_seconds: float | None
+    approval_valid_seconds: Duration | None
 
 
 class _Decorator(Protocol):
@@ -127,11 +128,11 @@ class App:
         queue: str,
         *,
         slots: int | None = None,
-        timeout_seconds: float | None = None,
-        backoff: Backoff | float | None = None,
+        timeout_seconds: Duration | None = None,
+        backoff: Backoff | Duration | None = None,
         pause_after: int | None = None,
         approval: str | None = None,
-        approval_valid_seconds: float | None = None,
+        approval_valid_seconds: Duration | None = None,
     ) -> Callable[[F], F]:
         """Register the decorated function as the handler of a queue. Raises Misconfigured.
 
@@ -173,15 +174,15 @@ class App:
         name: str | None = None,
         aliases: Sequence[str] = (),
         max_attempts: int = 3,
-        timeout_seconds: float | None = None,
-        backoff: Backoff | float | None = None,
+        timeout_seconds: Duration | None = None,
+        backoff: Backoff | Duration | None = None,
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
         cron: str | None = None,
         zone: str = "UTC",
         claim: bool = False,
         steps: bool = False,
         approval: str | None = None,
-        approval_valid_seconds: float | None = None,
+        approval_valid_seconds: Duration | None = None,
         **unknown: object,
     ) -> Any:
         """Register the decorated function, plain or async, as a task function of a queue. Raises Misconfigured.
@@ -227,7 +228,7 @@ class App:
         slots: int | None = None,
         pause_after: int | None = None,
         approval: str | None = None,
-        approval_valid_seconds: float | None = None,
+        approval_valid_seconds: Duration | None = None,
     ) -> None:
         """Set what the task functions of a queue share. The options mean the same as in `handler`.
 
@@ -314,7 +315,7 @@ def _checked_cron(function: TaskFunction[..., ..., Any], expression: str, zone: 
         raise Misconfigured(f"{function.name} cannot have this schedule: {error}") from error
 
 
-def _as_backoff(backoff: Backoff | float | None) -> Backoff | None:
+def _as_backoff(backoff: Backoff | Duration | None) -> Backoff | None:
     return None if backoff is None else checked_backoff(backoff, "backoff")
 
 

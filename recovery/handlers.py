@@ -25,6 +25,7 @@ from typing import Any, Final, Protocol
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.inputs.costs import checked_usd
 from recovery.model.logs import Log, checked_progress, storable_end
 from recovery.model.messages import Claim, Message
@@ -145,7 +146,7 @@ def _report(change: Callable[[Log], Log]) -> None:
 class Later(Exception):
     """Raise this in a handler to run its task again after `seconds`. The attempt does not count."""
 
-    def __init__(self, seconds: float, why: str = "delayed by its handler") -> None:
+    def __init__(self, seconds: Duration, why: str = "delayed by its handler") -> None:
         super().__init__(why)
         self.seconds = checked_delay(seconds, "seconds")
 
@@ -171,9 +172,9 @@ class Postponed(Exception):
     seconds: float | None = None
     began = True
 
-    def __init__(self, *reason: object, seconds: float | None = None, began: bool = True) -> None:
+    def __init__(self, *reason: object, seconds: Duration | None = None, began: bool = True) -> None:
         super().__init__(*reason)
-        self.seconds, self.began = None if seconds is None else float(seconds), began
+        self.seconds, self.began = None if seconds is None else float(as_seconds(seconds)), began
 
 
 class Permanent(Exception):

@@ -11,10 +11,19 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypedDict, Typ
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.durations import Duration
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, first_difference, type_name
 from recovery.model.encoding.conversion import Conversion
 from recovery.model.messages import FUNCTION_KEY, IfOpen, Message, ReplyTo, function_of
-from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json, is_text_key
+from recovery.model.validation import (
+    DURATION_OF,
+    JSON_BYTES_MAX,
+    JSON_DEPTH_MAX,
+    JSON_VALUES_MAX,
+    checked_time,
+    encoded_json,
+    is_text_key,
+)
 
 C = ParamSpec("C")
 """The parameters of a plain call."""
@@ -29,8 +38,8 @@ class MessageOptions(TypedDict, total=False):
 
     message_id: str
     deadline: float | datetime
-    expires_in: float
-    delay: float
+    expires_in: Duration
+    delay: Duration
     run_at: float | datetime
     priority: int
     max_attempts: int
@@ -46,9 +55,9 @@ MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first atte
 _QUEUE_REMEDY: Final = 'A task function has one queue: @app.task(queue="mail").'
 _ARGUMENTS_REMEDY: Final = "The function's arguments go to .message(...)."
 _OPTION_REMEDIES: Final = {
-    "countdown": "Use delay=, in seconds.",
+    "countdown": "Use delay=.",
     "eta": "Use run_at=.",
-    "expires": "Use expires_in=, in seconds, or deadline=.",
+    "expires": "Use expires_in= or deadline=.",
     "task_id": "Use message_id=.",
     "max_retries": MAX_RETRIES_REMEDY,
     "queue": _QUEUE_REMEDY,
@@ -229,11 +238,8 @@ def _check_options(options: Mapping[str, object]) -> None:
         if name not in MessageOptions.__annotations__:
             remedy = _OPTION_REMEDIES.get(name) or f"Its options are {', '.join(MessageOptions.__annotations__)}."
             raise InvalidEnvelope(f"using() has no option {name}. {remedy}", field=name)
-        if isinstance(value, timedelta):
-            span = {"run_at": "delay", "deadline": "expires_in"}.get(name, name)
-            raise InvalidEnvelope(
-                f"{name} takes no timedelta. Give seconds: {span}=timedelta(...).total_seconds()", field=name
-            )
+        if name in DURATION_OF and isinstance(value, timedelta):
+            checked_time(value, name)
 
 
 def _checked_name(name: object) -> str:

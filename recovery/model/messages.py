@@ -9,6 +9,7 @@ from enum import Enum
 from typing import Any, ClassVar, Final, Literal, Protocol
 
 from recovery.compat.fields import complete_fields, former_field
+from recovery.model.durations import Duration
 from recovery.model.encoding import canonical
 
 DEFAULT_QUEUE: Final = "default"
@@ -78,8 +79,8 @@ class Envelope:
     kind: str = "task"
     queue: str = field(default=DEFAULT_QUEUE, kw_only=True)
     priority: int = field(default=0, kw_only=True)
-    expires_in: float | None = field(default=None, kw_only=True)
-    delay: float | None = field(default=None, kw_only=True)
+    expires_in: Duration | None = field(default=None, kw_only=True)
+    delay: Duration | None = field(default=None, kw_only=True)
     run_at: float | datetime | None = field(default=None, kw_only=True)
     reply_to: ReplyTo = field(default=SENDER, kw_only=True)
     traceparent: str | None = field(default=None, kw_only=True)
@@ -101,8 +102,8 @@ class Message:
     payload: Payload = field(repr=False, hash=False)
     _: KW_ONLY
     deadline: float | datetime | None = None
-    expires_in: float | None = None
-    delay: float | None = None
+    expires_in: Duration | None = None
+    delay: Duration | None = None
     run_at: float | datetime | None = None
     priority: int = 0
     max_attempts: int = 3

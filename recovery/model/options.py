@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.traces import TRACEPARENT
-from recovery.model.validation import checked_int
+from recovery.model.validation import DURATION_OF, checked_int
 
 EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
@@ -92,7 +92,7 @@ STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if not spec
 
 def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
     """Return the options that an envelope sets. Raises InvalidEnvelope."""
-    for name, other in (("deadline", "expires_in"), ("run_at", "delay")):
+    for name, other in DURATION_OF.items():
         if getattr(envelope, name) is not None and getattr(envelope, other) is not None:
             raise InvalidEnvelope(f"Give {name} or {other}, not both.", field=name)
     options = {"max_attempts": _checked_attempts(envelope.max_attempts, attempts_max)}  # type: ignore[attr-defined]

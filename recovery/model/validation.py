@@ -1,7 +1,7 @@
 """The rules for everything that is handed in, checked before anything is written.
 
 An error names the field and the limit. It never repeats the value, which may be secret. Types are exact, because a
-subclass could answer differently each time it is asked. The exception is a StrEnum as a name.
+subclass could answer differently each time it is asked. The exceptions are a StrEnum as a name, times and durations.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Any, Final, TypeGuard
 
 from recovery.errors import InvalidEnvelope, RecoveryError
+from recovery.model.durations import as_seconds
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.encoding.conversion import Conversion, is_model
 from recovery.model.messages import DEFAULT_QUEUES
@@ -27,6 +28,8 @@ JSON_DEPTH_MAX: Final = 32
 JSON_VALUES_MAX: Final = 100_000
 TIME_MAX: Final = 10**11
 """Times are seconds since the epoch. A larger number is most likely in milliseconds."""
+DURATION_OF: Final = {"deadline": "expires_in", "run_at": "delay"}
+"""For each time of a message, the duration that can stand in its place."""
 
 _NUMBER_MAX: Final = 2**1024 - 2**970
 """The smallest integer that is infinite as a double."""
@@ -76,11 +79,13 @@ def checked_names(value: object, field: str) -> tuple[str, ...]:
 
 def checked_time(value: object, field: str) -> float:
     """Return seconds since the epoch, from a number or a datetime with a time zone. Raises InvalidEnvelope."""
-    if type(value) is datetime:
+    if isinstance(value, datetime):
         try:
-            return (value - _EPOCH) / timedelta(seconds=1)
+            return datetime.__sub__(value, _EPOCH) / timedelta(seconds=1)
         except Exception as error:
             raise _refusal(field, "must have a time zone, if it is a datetime") from error
+    if isinstance(value, timedelta) and field in DURATION_OF:
+        raise _refusal(field, f"is a point in time. Give a timedelta as {DURATION_OF[field]}=")
     if type(value) is not int and type(value) is not float:
         raise _refusal(field, "must be a number of seconds since the epoch, or a datetime with a time zone")
     if not -TIME_MAX < value < TIME_MAX:  # False for NaN, too.
@@ -100,9 +105,10 @@ def checked_int(value: object, field: str, low: int, high: int, error: type[Reco
 def checked_seconds(
     value: object, field: str, low: float, high: float, error: type[RecoveryError] = InvalidEnvelope
 ) -> float:
-    """Return a number of seconds from `low` to `high`. Raises `error`."""
+    """Return a number of seconds from `low` to `high`, given as such or as a timedelta. Raises `error`."""
+    value = value if type(value) is float else as_seconds(value)
     if type(value) is not int and type(value) is not float:
-        raise _refusal(field, "must be an int or a float", error=error)
+        raise _refusal(field, "must be an int or a float of seconds, or a timedelta", error=error)
     if not low <= value <= high:  # False for NaN, too.
         raise _refusal(field, f"must be from {low} to {high} seconds", high if value > low else low, error)
     return value + 0.0

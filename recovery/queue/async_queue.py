@@ -16,6 +16,7 @@ import sqlalchemy as sa
 
 from recovery.compat.sessions import HasAsyncSession
 from recovery.errors import BatchFailed, Misconfigured
+from recovery.model.durations import Duration
 from recovery.model.messages import Ack, Actor, AuthContext, Dispatched, Envelope, Task
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
@@ -182,7 +183,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
             raise BatchFailed(acks, len(acks), error) from error
         return acks
 
-    async def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
+    async def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
         """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
         await self._opened_sync()
         alarm, ended = AsyncAlarm(), partial(self._sync.runtime.ended_task, task_id, by)

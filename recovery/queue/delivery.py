@@ -17,6 +17,7 @@ from recovery.errors import (
     Unauthorized,
     Unavailable,
 )
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.messages import Delivery, Dispatched, Receipt
 from recovery.model.validation import safe_text
 from recovery.storage.backends import is_database_error
@@ -33,9 +34,9 @@ DRIVER_ERRORS: Final = frozenset({"DatabaseError", "InterfaceError"})
 class NotAccepted(RecoveryError):
     """The receiver has not confirmed a reply. It may have asked for a `delay` in seconds before the next request."""
 
-    def __init__(self, sentence: str, delay: float = 0.0) -> None:
+    def __init__(self, sentence: str, delay: Duration = 0.0) -> None:
         super().__init__(sentence)
-        self.delay = delay
+        self.delay = as_seconds(delay)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ import sqlalchemy as sa
 
 from recovery.compat.sessions import HasSession
 from recovery.errors import BatchFailed, Misconfigured, StatementFailed
+from recovery.model.durations import Duration
 from recovery.model.messages import (
     Ack,
     Actor,
@@ -112,7 +113,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         """
         return receive_each(self.receive, envelopes, auth)
 
-    def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
+    def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
         """Return the task as soon as it has ended. For a task that was retried, this is the latest retry.
 
         Nothing is changed, and you can call it again. Raises TimeoutError when the time is up, and NotFound.
@@ -237,9 +238,9 @@ class PrincipalMethods(Methods):
 NOT_ENDED: Final = "The task has not ended yet. Wait again, or see what it waits for with: recovery show"
 
 
-def pauses(timeout_seconds: float) -> Iterator[float]:
+def pauses(timeout_seconds: Duration) -> Iterator[float]:
     """Yield how long to pause after each look, until the time is up."""
-    checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
+    timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
     until = time.monotonic() + timeout_seconds
     pause, longest = POLL_SECONDS
     while (left := until - time.monotonic()) > 0:

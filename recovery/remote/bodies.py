@@ -6,6 +6,7 @@ import json
 from dataclasses import asdict, fields
 from typing import Any
 
+from recovery.model.durations import Duration
 from recovery.model.exchange import Update
 from recovery.model.inputs.claims import checked_claim
 from recovery.model.inputs.costs import RunCost
@@ -34,7 +35,7 @@ def following_body(message: NewMessage) -> dict[str, Any]:
     return {"to": message.queue, "payload": json.loads(message.payload), **body}
 
 
-def delay_body(delay: float | None) -> dict[str, Any]:
+def delay_body(delay: Duration | None) -> dict[str, Any]:
     """Return the field for a delay, if there is one."""
     return {} if delay is None else {"delay": checked_delay(delay)}
 

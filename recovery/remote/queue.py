@@ -25,6 +25,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
+from recovery.model.durations import Duration
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.inputs.messages import STORED, NewMessage, checked_message, following_messages, own_message
@@ -124,8 +125,8 @@ class RemoteQueue(HasSession, FormerQuiet):
         *,
         message_id: str | None = None,
         deadline: float | datetime | None = None,
-        expires_in: float | None = None,
-        delay: float | None = None,
+        expires_in: Duration | None = None,
+        delay: Duration | None = None,
         run_at: float | datetime | None = None,
         priority: int = DEFAULT_PRIORITY,
         max_attempts: int = DEFAULT_MAX_ATTEMPTS,
@@ -215,14 +216,14 @@ class RemoteQueue(HasSession, FormerQuiet):
         messages = [following_body(message) for message in following_messages(then, claim.task_id, self.settings)]
         self._service.use_claim("finish", claim, repeatable=True, result=result, then=messages)
 
-    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: Duration | None = None) -> str:
         return str(
             self._service.use_claim("fail", claim, reason=safe_text(reason), retryable=retryable, **delay_body(delay))[
                 "state"
             ]
         )
 
-    def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
+    def release(self, claim: Claim, *, began: bool = True, delay: Duration | None = None) -> str:
         return str(self._service.use_claim("release", claim, began=began, **delay_body(delay))["state"])
 
     def questions(self, to: str | None = None) -> list[Task]:
@@ -247,7 +248,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         by: Actor = None,
         why: str | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         from_start: bool = False,
         budget_usd: float | None = None,
     ) -> Retried:
@@ -267,7 +268,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         by: Actor = None,
         why: str | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         from_start: bool = False,
         only_named: bool = False,
         budget_usd: float | None = None,
@@ -369,8 +370,8 @@ class RemoteQueue(HasSession, FormerQuiet):
             tasks += (from_json(Task, task) for task in page)
         return tasks
 
-    def wait(self, task_id: str, timeout_seconds: float, by: Actor = None) -> Task:
-        checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
+    def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
+        timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
         until = time.monotonic() + timeout_seconds
         while True:
             left = max(0.0, until - time.monotonic())

@@ -16,6 +16,7 @@ from urllib3.util import Url, parse_url
 
 from recovery.errors import InvalidEnvelope, Misconfigured, RecoveryError, Unauthorized, Unavailable
 from recovery.model.access.signing import checked_secret
+from recovery.model.durations import Duration
 from recovery.model.inputs.messages import STORED
 from recovery.model.messages import Receipt
 from recovery.model.validation import checked_seconds
@@ -35,7 +36,7 @@ class WebhookReceiver:
     `timeout_seconds` is how long the address may be silent. Raises Misconfigured.
     """
 
-    def __init__(self, url: str, secret: str, *, timeout_seconds: float = 30.0) -> None:
+    def __init__(self, url: str, secret: str, *, timeout_seconds: Duration = 30.0) -> None:
         address = _checked_address(url)
         try:
             secrets = [checked_secret(one, is_standard=True) for one in str(secret).split() or [""]]

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, NotFound, WrongState
 from recovery.model import states
+from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import (
     REPLY_PREFIX,
     own_message_id,
@@ -112,12 +113,12 @@ class DeliveryRepository(Repository):
         error: object = None,
         permanent: bool = False,
         reached: bool = True,
-        delay: float = 0.0,
+        delay: Duration = 0.0,
     ) -> str:
         """Store the outcome of a delivery. Return the new state."""
         if {type(delivered), type(permanent), type(reached)} != {bool}:
             raise InvalidEnvelope("delivered, permanent and reached must be True or False.", field="delivered")
-        checked_delay(delay)
+        delay = checked_delay(delay)
         text = safe_text("no reason given" if error is None else error)
         row = self.leases.lock_valid(self._task_id(delivery), delivery)
         if delivered:

@@ -9,6 +9,7 @@ from typing import Final
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
+from recovery.model.durations import Duration
 from recovery.model.validation import TIME_MAX, checked_seconds
 from recovery.storage.backends.sql import server_time
 
@@ -28,7 +29,7 @@ class ManualClock:
         """Seconds since the epoch."""
         return self._now
 
-    def advance(self, seconds: float) -> float:
+    def advance(self, seconds: Duration) -> float:
         """Move the clock forward, and return the new time."""
         step = checked_seconds(seconds, "seconds", 0.0, TIME_MAX, Misconfigured)
         with self._lock:

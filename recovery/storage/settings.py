@@ -10,13 +10,14 @@ import tempfile
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Final, TypedDict, TypeVar, Unpack
 
 import sqlalchemy as sa
 
 from recovery.compat.fields import complete_fields, former_field, join_backoff_names
 from recovery.compat.settings import FormerSettings
 from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.validation import JSON_BYTES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text
 from recovery.storage.backends import BUSY_SECONDS, Backend
 from recovery.storage.clock import ManualClock
@@ -36,7 +37,7 @@ SCHEMA_VARIABLE: Final = "RECOVERY_SCHEMA"
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """How long to wait after a failed attempt (clause 10.4). Times are in seconds."""
+    """How long to wait after a failed attempt (clause 10.4). A timedelta becomes seconds."""
 
     first: float = math.nan  # Required, unless it comes under its former name.
     factor: float = 1.0
@@ -46,9 +47,24 @@ class Backoff:
     cap_seconds: float = former_field(kw_only=False)
     _joined: tuple[float, float] = former_field()
 
+    if TYPE_CHECKING:  # It takes a timedelta, and its fields have seconds.
+
+        def __init__(
+            self,
+            first: Duration = ...,
+            factor: float = ...,
+            cap: Duration = ...,
+            jitter: bool = ...,
+            first_seconds: float = ...,
+            cap_seconds: float = ...,
+        ) -> None: ...
+
     def __post_init__(self) -> None:
+        complete_fields(self, first=as_seconds(self.first), cap=as_seconds(self.cap))
         join_backoff_names(self)
         checked_seconds(self.first, "first", 0.0, WEEK_SECONDS, Misconfigured)
+        if type(self.factor) not in (int, float):
+            raise Misconfigured("factor must be an int or a float.")
         checked_seconds(self.factor, "factor", 1.0, 1000.0, Misconfigured)
         checked_seconds(self.cap, "cap", 0.0, WEEK_SECONDS, Misconfigured)
         if type(self.jitter) is not bool:
@@ -89,6 +105,10 @@ class Settings(FormerSettings):
     result_bytes_max: int = former_field()
     tables: Tables = field(init=False, repr=False, compare=False)
 
+    if TYPE_CHECKING:  # It takes a timedelta, and its fields have seconds.
+
+        def __init__(self, **settings: Unpack[SettingsArguments]) -> None: ...
+
     def __post_init__(self) -> None:
         self._take_former()
         schema = os.environ.get(SCHEMA_VARIABLE, "").strip() if self.schema is None else self.schema
@@ -99,6 +119,8 @@ class Settings(FormerSettings):
             "delivery_lease_seconds": _lease(self.delivery_lease_seconds, "delivery_lease_seconds"),
             "backoff": checked_backoff(self.backoff, "backoff"),
             "delivery_backoff": checked_backoff(self.delivery_backoff, "delivery_backoff"),
+            "retention_seconds": as_seconds(self.retention_seconds),
+            "busy_seconds": as_seconds(self.busy_seconds),
             "schema": schema,
             "tables": tables(self.table_prefix, schema),
         }
@@ -140,17 +162,17 @@ class SettingsArguments(TypedDict, total=False):
     principal: str | None
     allowed_sources: Collection[str]
     operators: Collection[str]
-    lease_seconds: float
-    delivery_lease_seconds: float
-    backoff: Backoff | float
-    delivery_backoff: Backoff | float
+    lease_seconds: Duration
+    delivery_lease_seconds: Duration
+    backoff: Backoff | Duration
+    delivery_backoff: Backoff | Duration
     delivery_attempts: int | None
     attempts_max: int
     max_hops: int
     chain_tasks_max: int
     json_bytes_max: int
-    retention_seconds: float
-    busy_seconds: float
+    retention_seconds: Duration
+    busy_seconds: Duration
     table_prefix: str
     schema: str | None
     clock: ManualClock | None

@@ -17,6 +17,7 @@ from typing import Any, Final, Literal, ParamSpec, Self, TypedDict, TypeVar, Unp
 
 from recovery import handlers
 from recovery.errors import CallFailed, InvalidEnvelope
+from recovery.model.durations import Duration
 from recovery.model.messages import Message, Payload
 from recovery.model.workflows.arguments import function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
@@ -37,8 +38,8 @@ class CallOptions(TypedDict, total=False):
     """The options of `Queue.send` that a call takes."""
 
     deadline: float | datetime
-    expires_in: float
-    delay: float
+    expires_in: Duration
+    delay: Duration
     run_at: float | datetime
     priority: int
     max_attempts: int
@@ -129,7 +130,7 @@ class Steps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: Literal[False] = False,
     ) -> str: ...
 
@@ -140,7 +141,7 @@ class Steps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: Literal[True],
     ) -> tuple[str, str | None]: ...
 
@@ -150,7 +151,7 @@ class Steps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: bool = False,
     ) -> str | tuple[str, str | None]:
         """Ask a person, wait, and return the answer: one of up to 32 `choices` or, without them, any text.
@@ -161,7 +162,7 @@ class Steps(_Naming):
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return _answer_of(self._take(wanted), with_comment=with_comment)
 
-    def sleep(self, seconds: float) -> None:
+    def sleep(self, seconds: Duration) -> None:
         """Go on after so many seconds, without holding a slot."""
         self._take(partial(wanted_steps.sleep, self._name, seconds))
 
@@ -215,7 +216,7 @@ class AsyncSteps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: Literal[False] = False,
     ) -> Coroutine[Any, Any, str]: ...
 
@@ -226,7 +227,7 @@ class AsyncSteps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: Literal[True],
     ) -> Coroutine[Any, Any, tuple[str, str | None]]: ...
 
@@ -236,14 +237,14 @@ class AsyncSteps(_Naming):
         question: str,
         choices: Sequence[str] | None = None,
         *,
-        expires_in: float | None = None,
+        expires_in: Duration | None = None,
         with_comment: bool = False,
     ) -> Coroutine[Any, Any, str | tuple[str, str | None]]:
         """See `Steps.ask`."""
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return self._begin(wanted, partial(_answer_of, with_comment=with_comment))
 
-    def sleep(self, seconds: float) -> Coroutine[Any, Any, None]:
+    def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
         """See `Steps.sleep`."""
         return self._begin(partial(wanted_steps.sleep, self._name, seconds), lambda _: None)
 

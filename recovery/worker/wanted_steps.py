@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from recovery.errors import InvalidEnvelope
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.inputs.messages import listed_message
 from recovery.model.messages import Message, function_of
 from recovery.model.validation import TIME_MAX, checked_text
@@ -35,7 +36,7 @@ def call(name: str | None, messages: Sequence[Message], settings: Settings, *, i
 
 
 def ask(
-    name: str | None, person: str, question: str, choices: object, expires_in: float | None, settings: Settings
+    name: str | None, person: str, question: str, choices: object, expires_in: Duration | None, settings: Settings
 ) -> WantedStep:
     """Return the step that asks a person."""
     message = new_steps.question_message(person, question, choices, expires_in)
@@ -48,8 +49,9 @@ def ask(
     )
 
 
-def sleep(name: str | None, seconds: float) -> WantedStep:
+def sleep(name: str | None, seconds: Duration) -> WantedStep:
     """Return the step that sleeps."""
+    seconds = as_seconds(seconds)
     return WantedStep(
         StepKind.SLEEP,
         _checked_name(name),

@@ -18,6 +18,7 @@ from recovery import handlers
 from recovery.app import SLOTS_MAX, App, FunctionRoutes, Route
 from recovery.compat.worker import FormerWorkerMethods
 from recovery.errors import Misconfigured, RecoveryError
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.messages import DEFAULT_QUEUES, Claim
 from recovery.model.validation import checked_int, checked_names
 from recovery.model.workflows.approvals import check_guard
@@ -71,14 +72,14 @@ class Worker(FormerWorkerMethods):
         owner: str | None = None,
         queues: Sequence[str] | None = None,
         slots: int = 1,
-        timeout_seconds: float | None = None,
-        grace_seconds: float = 5.0,
+        timeout_seconds: Duration | None = None,
+        grace_seconds: Duration = 5.0,
         pause_after: int = FAILURES_MAX,
         report: Callable[[Outcome], object] = lambda _: None,
         on_claim: Callable[[Claim | None], object] = lambda _: None,
         on_stuck: Stuck | None = None,
         approval: str | None = None,
-        approval_valid_seconds: float | None = None,
+        approval_valid_seconds: Duration | None = None,
     ) -> None:
         checked_int(slots, "slots", 1, SLOTS_MAX, Misconfigured)
         self.app = handler if isinstance(handler, App) else App()
@@ -95,7 +96,7 @@ class Worker(FormerWorkerMethods):
                 "--as NAME, or open its queue with principal=..."
             )
         check_guards(queue, [callee for group in self.slots for callee in group.callees], approval_valid_seconds)
-        self.execution_state = self._state_class(queue, self.slots, owner, grace_seconds)
+        self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._take_overrides()
         self.queues = self.execution_state.queues
         self._heartbeat = Heartbeat(self.execution_state, self._chores)

@@ -1,5 +1,7 @@
 """Task functions and the setting `attempts_max` through the service."""
 
+from datetime import timedelta
+
 import pytest
 import urllib3
 
@@ -46,3 +48,16 @@ def test_6_10_the_limit_of_attempts_is_that_of_the_service(database_url, token):
         body, headers = {"to": "code", "payload": {}, "max_attempts": 13}, {"Authorization": f"Bearer {token}"}
         problem = urllib3.request("POST", f"{api.url}/v1/tasks", json=body, headers=headers).json()
         assert (problem["status"], problem["field"], problem["limit"]) == (422, "max_attempts", 12)
+
+
+def test_2_8_a_timedelta_goes_through_the_service(queue, remote, clock):
+    minute = timedelta(minutes=1)
+    task_id = remote.send("default", {}, delay=minute, expires_in=10 * minute).task_id
+    assert queue.task(task_id).deadline == clock.advance(minute) + 600
+    for end in (remote.release, lambda claim, **options: remote.fail(claim, "no", **options)):
+        end(remote.claim("w"), delay=minute)
+        assert queue.task(task_id).available_at == clock.advance(minute)
+    with pytest.raises(TimeoutError):
+        remote.wait(task_id, timedelta())
+    remote.cancel(task_id)
+    assert queue.task(remote.retry(task_id, expires_in=minute).task_id).deadline == clock.now + 60

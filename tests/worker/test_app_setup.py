@@ -74,8 +74,8 @@ def export(user_id: int):
         ("queue", "mail", r"@app\.task\(queue="),
         ("to", "mail", r"@app\.task\(queue="),
         ("max_retries", 2, "max_attempts="),
-        ("delay", timedelta(minutes=1), r"delay=.*total_seconds"),
-        ("deadline", timedelta(minutes=1), r"expires_in=.*total_seconds"),
+        ("run_at", timedelta(minutes=1), "timedelta as delay="),
+        ("deadline", timedelta(minutes=1), "timedelta as expires_in="),
         ("priorty", 1, "options are message_id, .*priority"),
     ],
 )

@@ -14,7 +14,8 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/reference/python.md"
 INTRODUCTION = """# Python reference
 
 `make reference` generates this page from the docstrings. Import the names from `recovery`, unless their heading names
-a module. Times are seconds since the epoch. [The contract](contract.md) has the limits and the numbered clauses, and
+a module. Times are seconds since the epoch. A `Duration` is a number of seconds or a `timedelta`.
+[The contract](contract.md) has the limits and the numbered clauses, and
 [Earlier releases](earlier-releases.md) the deprecated names."""
 MODULES = {
     "recovery": None,

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
+from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import task_id as make_task_id
 from recovery.model.inputs.limits import Limits
 from recovery.model.inputs.messages import NewMessage, check_no_budget, listed_message
@@ -67,7 +68,7 @@ def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
 
-def question_message(person: object, question: object, choices: object, expires_in: float | None) -> Message:
+def question_message(person: object, question: object, choices: object, expires_in: Duration | None) -> Message:
     """Return the message of a question. Without choices, any text is an answer."""
     if type(question) is not str or not question.strip():
         raise InvalidEnvelope("question must be a text that is not empty.", field="question")

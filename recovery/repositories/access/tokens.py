@@ -10,6 +10,7 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.access.rates import checked_rate
+from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.messages import Access
 from recovery.model.validation import checked_names, checked_seconds, checked_text, is_text_key
@@ -44,7 +45,7 @@ class TokenRepository(Repository):
         sends_to: Sequence[str],
         works_on: Sequence[str],
         operates: bool,
-        expires_in: float | None,
+        expires_in: Duration | None,
         *,
         answers: bool = False,
         rate: str | None = None,
@@ -55,7 +56,7 @@ class TokenRepository(Repository):
                 f"name must have at most {NAME_BYTES_MAX} bytes, and no slash.", field="name", limit=NAME_BYTES_MAX
             )
         if expires_in is not None:
-            checked_seconds(expires_in, "expires_in", 0.001, SECONDS_MAX)
+            expires_in = checked_seconds(expires_in, "expires_in", 0.001, SECONDS_MAX)
         if answers and works_on:
             raise InvalidEnvelope(
                 "A token that works cannot answer questions: an agent could approve its own work. Create two tokens.",

@@ -10,6 +10,7 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
 from recovery.model import states
+from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.inputs.claims import Finish
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage, make_child
@@ -125,13 +126,13 @@ class EndingRepository(Repository):
         self.end(state, [(row, canonical_json(reason)) for row in rows])
         return state
 
-    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: float | None = None) -> str:
+    def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: Duration | None = None) -> str:
         """End an attempt that failed. Return the new state."""
         text = safe_text(reason)
         row = self.leases.lock_claimed(claim)
         return self.end_attempts([self.after_failure(row, text, retryable=retryable, delay=delay)])[0]
 
-    def release(self, claim: Claim, *, began: bool = True, delay: float | None = None) -> str:
+    def release(self, claim: Claim, *, began: bool = True, delay: Duration | None = None) -> str:
         """Give a task back. Return the new state."""
         if type(began) is not bool:
             raise InvalidEnvelope("began must be True or False.", field="began")
@@ -139,7 +140,7 @@ class EndingRepository(Repository):
         return self.end_attempts([self.after_release(row, states.RELEASED, began=began, delay=delay)])[0]
 
     def after_failure(
-        self, row: TaskRow, text: str, *, retryable: bool, delay: float | None, **values: Any
+        self, row: TaskRow, text: str, *, retryable: bool, delay: Duration | None, **values: Any
     ) -> AttemptEnd:
         """Decide: a running task is pending after the delay or the backoff, unless it has failed for good."""
         available_at = row.now + (
@@ -156,7 +157,7 @@ class EndingRepository(Repository):
         reason: str,
         *,
         began: bool = True,
-        delay: float | None = None,
+        delay: Duration | None = None,
         kind: Kind = Kind.RELEASED,
         **values: Any,
     ) -> AttemptEnd:

@@ -7,6 +7,7 @@ from typing import Any
 
 from recovery.errors import NotFound, RecoveryError, Unauthorized, WrongState
 from recovery.model import states
+from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import own_message_id, retry_id
 from recovery.model.inputs.costs import BUDGET, RequestCost, dollars
 from recovery.model.inputs.messages import STORED
@@ -34,7 +35,7 @@ class RetryRepository(Repository):
         self.leases = self.endings.leases
         self.lookups = LookupRepository(unit)
 
-    def retry(self, task_id: str, by: Actor, why: str | None, expires_in: float | None, **options: Any) -> Retried:
+    def retry(self, task_id: str, by: Actor, why: str | None, expires_in: Duration | None, **options: Any) -> Retried:
         """Create a new task from one that ended, but was not done. The options are those of `retry_batch`."""
         (outcome,) = self.retry_batch([task_id], by, why, expires_in, **options)
         if isinstance(outcome, RecoveryError):
@@ -46,7 +47,7 @@ class RetryRepository(Repository):
         task_ids: Sequence[str],
         by: Actor,
         why: str | None,
-        expires_in: float | None,
+        expires_in: Duration | None,
         *,
         from_start: bool = False,
         is_bulk: bool = False,
@@ -61,7 +62,7 @@ class RetryRepository(Repository):
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
         if expires_in is not None:
-            checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
+            expires_in = checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
         if budget_usd is not None:
             budget_usd = BUDGET.check(budget_usd, "budget_usd")
             if not self._is_operator(by):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, StatementFailed
+from recovery.model.durations import Duration, as_seconds
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends.base import (
     BEGIN_OPTION,
@@ -88,7 +89,7 @@ def parse_url(url: str | sa.URL) -> sa.URL:
 
 
 def open_engine(
-    url: str | sa.URL, *, create: bool = False, pool_size: int = 5, busy_seconds: float = BUSY_SECONDS
+    url: str | sa.URL, *, create: bool = False, pool_size: int = 5, busy_seconds: Duration = BUSY_SECONDS
 ) -> sa.Engine:
     """Return an engine for `Queue(engine)` or `Receiver(engine)`. Dispose of it when you are done.
 
@@ -96,17 +97,18 @@ def open_engine(
     """
     parsed = parse_url(url)
     backend = backend_of_url(parsed)
+    busy_seconds = as_seconds(busy_seconds)
     return prepare_engine(backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds))
 
 
-def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: float = BUSY_SECONDS) -> AsyncEngine:
+def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Duration = BUSY_SECONDS) -> AsyncEngine:
     """Return an AsyncEngine whose connections and sessions `queue.on` takes. Dispose of it when you are done.
 
     The URL is that of `open_engine`; the driver is psycopg or aiosqlite. This needs greenlet.
     """
     parsed = parse_url(url)
     try:
-        engine = backend_of_url(parsed).async_engine(parsed, pool_size=pool_size, busy_seconds=busy_seconds)
+        engine = backend_of_url(parsed).async_engine(parsed, pool_size=pool_size, busy_seconds=as_seconds(busy_seconds))
     except ImportError as error:
         driver = backend_of_url(parsed).async_library
         raise Misconfigured(f"An AsyncEngine needs greenlet and its driver: pip install greenlet {driver}") from error

@@ -10,6 +10,7 @@ from recovery import handlers
 from recovery.app import Route
 from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
+from recovery.model.durations import Duration, as_seconds
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
 from recovery.model.messages import Claim
 from recovery.model.workflows.approvals import Guard
@@ -18,10 +19,10 @@ from recovery.model.workflows.approvals import Guard
 class Callee:
     """A handler or a task function with its limits. Raises Misconfigured if no payload could fit it."""
 
-    def __init__(self, route: Route, timeout_seconds: float | None) -> None:
-        self.guard = None if route.approval is None else Guard(route.approval, route.approval_valid_seconds)
+    def __init__(self, route: Route, timeout_seconds: Duration | None) -> None:
+        self.guard = None if route.approval is None else Guard(route.approval, as_seconds(route.approval_valid_seconds))
         self.handler, self.backoff, self.permanent = route.handler, route.backoff, route.permanent
-        self.timeout_seconds = timeout_seconds if route.timeout_seconds is None else route.timeout_seconds
+        self.timeout_seconds = as_seconds(timeout_seconds if route.timeout_seconds is None else route.timeout_seconds)
         self.is_async = any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
         self.awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
         self._function = function = route.function

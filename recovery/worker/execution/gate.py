@@ -12,6 +12,7 @@ from recovery.app import FunctionRoutes, Route
 from recovery.compat.claims import update_in_place
 from recovery.errors import Fenced, Misconfigured, RecoveryError
 from recovery.model import states
+from recovery.model.durations import Duration
 from recovery.model.exchange import Updated
 from recovery.model.workflows.approvals import Decision
 from recovery.queue import Queue
@@ -26,7 +27,9 @@ NO_ASKER: Final = (
 NO_PERSON: Final = "A yes has a time for which it is valid, but nobody is asked. Add approval=PERSON."
 
 
-def guarded(route: Route | FunctionRoutes, person: str | None, valid_seconds: float | None) -> Route | FunctionRoutes:
+def guarded(
+    route: Route | FunctionRoutes, person: str | None, valid_seconds: Duration | None
+) -> Route | FunctionRoutes:
     """Return a route with the worker's options for approvals, where it has none of its own. Raises Misconfigured."""
     if isinstance(route, Route):
         return _guarded_function(route, person, valid_seconds)
@@ -37,7 +40,7 @@ def guarded(route: Route | FunctionRoutes, person: str | None, valid_seconds: fl
     return replace(route, routes={name: functions[function] for name, function in route.routes.items()})
 
 
-def _guarded_function(route: Route, person: str | None, valid_seconds: float | None) -> Route:
+def _guarded_function(route: Route, person: str | None, valid_seconds: Duration | None) -> Route:
     if (person := route.approval or person) is not None:
         return replace(route, approval=person, approval_valid_seconds=route.approval_valid_seconds or valid_seconds)
     if route.approval_valid_seconds:
@@ -45,7 +48,7 @@ def _guarded_function(route: Route, person: str | None, valid_seconds: float | N
     return route
 
 
-def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: float | None) -> None:
+def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duration | None) -> None:
     """Raise Misconfigured if a worker could not ask for its approvals. `valid_seconds` is the worker's own option."""
     people = sorted({callee.guard.person for callee in callees if callee.guard is not None})
     if not people:

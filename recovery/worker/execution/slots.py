@@ -8,6 +8,7 @@ from typing import Final
 
 from recovery import handlers
 from recovery.app import FunctionRoutes, Route
+from recovery.model.durations import Duration
 from recovery.model.encoding.display import one_line
 from recovery.model.exchange import Declined, Demand
 from recovery.model.messages import FUNCTION_KEY, Claim
@@ -42,7 +43,7 @@ class Slots:
     """A route at work. Only the scheduler changes it."""
 
     def __init__(
-        self, route: Route | FunctionRoutes, count: int, timeout_seconds: float | None, pause_after: int
+        self, route: Route | FunctionRoutes, count: int, timeout_seconds: Duration | None, pause_after: int
     ) -> None:
         self.queues = route.queues
         self.count = self.free = route.slots or count
