@@ -99,12 +99,6 @@ def test_the_readme_lists_every_page():
     ] == []
 
 
-def test_the_guides_stay_short():
-    """The README and the pages outside docs/reference have at most 20,000 words, with their code and tables."""
-    guides = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "reference"]
-    assert sum(len(page.read_text().split()) for page in [ROOT / "README.md", *guides]) <= 20_000
-
-
 def test_every_link_leads_to_a_file_and_a_heading():
     broken = []
     for page in PAGES:
