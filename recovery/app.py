@@ -12,11 +12,11 @@ from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.cron import Cron
 from recovery.model.durations import Duration
-from recovery.model.functions import MAX_RETRIES_REMEDY, TaskFunction
+from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFunction
 from recovery.model.inputs.schedules import NAME_BYTES_MAX
-from recovery.model.messages import DEFAULT_QUEUE, Claim
-from recovery.model.options import ATTEMPTS_LIMIT
-from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, is_text_key
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Claim, ReplyTo
+from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
+from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
 from recovery.model.workflows.approvals import check_guard
 from recovery.storage.settings import Backoff, checked_backoff
 
@@ -89,6 +89,9 @@ class TaskOptions(TypedDict, total=False):
     name: str
     aliases: Sequence[str]
     max_attempts: int
+    priority: int
+    expires_in: Duration | None
+    reply_to: ReplyTo
     timeout_seconds: Duration | None
     backoff: Backoff | Duration | None
     permanent: type[Exception] | tuple[type[Exception], ...]
@@ -174,6 +177,9 @@ class App:
         name: str | None = None,
         aliases: Sequence[str] = (),
         max_attempts: int = 3,
+        priority: int = 0,
+        expires_in: Duration | None = None,
+        reply_to: ReplyTo = SENDER,
         timeout_seconds: Duration | None = None,
         backoff: Backoff | Duration | None = None,
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
@@ -191,7 +197,8 @@ class App:
         module; `aliases` are former names. An exception of the classes in `permanent` fails a task at once. With
         `cron`, workers keep a schedule that calls it without arguments, by the times of `zone`. With `claim`, its first
         parameter gets the Claim. With `steps`, its first or next one gets what a handler gets as `task`.
-        `approval` and `approval_valid_seconds` mean the same as in `handler`.
+        `approval` and `approval_valid_seconds` mean the same as in `handler`. `max_attempts`, `priority`, `expires_in`
+        and `reply_to` are the defaults of its messages.
         """
         for option in unknown:
             names = ", ".join([*TaskOptions.__annotations__, "claim", "steps"])
@@ -200,6 +207,7 @@ class App:
         if function is not None and not callable(function):
             raise Misconfigured('Name the queue by its keyword: @app.task(queue="mail")')
         checked_int(max_attempts, "max_attempts", 1, ATTEMPTS_LIMIT, Misconfigured)
+        defaults = _message_defaults(priority, expires_in, reply_to)
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
         options |= {"permanent": permanent if isinstance(permanent, tuple) else (permanent,)}
         options |= {"takes_claim": claim, "takes_steps": steps}
@@ -208,7 +216,7 @@ class App:
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
             shared = self._functions_of(queue)
             task: TaskFunction[..., ..., Any] = TaskFunction(
-                function, shared.queues[0], name, aliases, max_attempts, bool(claim) + bool(steps)
+                function, shared.queues[0], name, aliases, max_attempts, bool(claim) + bool(steps), defaults
             )
             names = (task.name, *task.aliases)
             if taken := [name for name in names if name in shared.routes]:
@@ -300,6 +308,17 @@ class App:
 def schedule_name(queue: str, function_name: str) -> str:
     """Return the name of the schedule that `cron=` makes."""
     return f"cron:{queue}:{function_name}"
+
+
+def _message_defaults(priority: int, expires_in: Duration | None, reply_to: ReplyTo) -> MessageOptions:
+    try:
+        defaults: MessageOptions = {"priority": OPTIONS["priority"].rule.check(priority, "priority")}
+        if expires_in is not None:
+            defaults["expires_in"] = OPTIONS["expires_in"].rule.check(expires_in, "expires_in")
+        defaults["reply_to"] = reply_to if reply_to in (SENDER, None) else checked_text(reply_to, "reply_to")
+    except InvalidEnvelope as error:
+        raise Misconfigured(f"@app.task: {error}") from None
+    return defaults
 
 
 def _checked_cron(function: TaskFunction[..., ..., Any], expression: str, zone: str) -> Cron:

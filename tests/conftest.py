@@ -10,6 +10,7 @@ pytest_plugins = [
     "tests.plugins.agents",
     "tests.plugins.databases",
     "tests.plugins.queues",
+    "tests.plugins.ways",
 ]
 CONTRACT = Path(__file__).with_name("contract")
 LONGEST = ("test_versions.py", "test_faults.py", "test_container.py", "test_docs.py", "test_effects.py")

@@ -60,6 +60,8 @@ class Update:
     log: Log | None = None
     """What this attempt has reported. Its `end` counts from the start of the attempt."""
     declined: Declined | None = None
+    max_attempts: int | None = None
+    """With a renewal: that of the task function, for a task whose sender gave none."""
 
 
 @dataclass(slots=True)

@@ -15,6 +15,7 @@ from recovery.model.durations import Duration
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, first_difference, type_name
 from recovery.model.encoding.conversion import Conversion
 from recovery.model.messages import FUNCTION_KEY, IfOpen, Message, ReplyTo, function_of
+from recovery.model.options import replacing_alternatives
 from recovery.model.validation import (
     DURATION_OF,
     JSON_BYTES_MAX,
@@ -28,7 +29,7 @@ from recovery.model.validation import (
 C = ParamSpec("C")
 """The parameters of a plain call."""
 P = ParamSpec("P")
-"""Those of a message: all but the claim and the steps, which come from the worker."""
+"""Those of a message: all but the claim, the session and the steps, which come from the worker."""
 R = TypeVar("R")
 Parameter = inspect.Parameter
 
@@ -83,11 +84,13 @@ class TaskFunction(Generic[C, P, R]):
         aliases: Sequence[str],
         max_attempts: int,
         filled_count: int,
+        defaults: MessageOptions | None = None,
     ) -> None:
-        """Use `App.task`. The worker fills in the first `filled_count` parameters."""
+        """Use `App.task`. The worker fills in the first `filled_count` parameters. Its messages get the `defaults`."""
         update_wrapper(self, function, updated=())
         self.function, self.queue, self.max_attempts = function, queue, max_attempts
         self._filled_count = filled_count
+        self._defaults: dict[str, Any] = {"max_attempts": max_attempts, **(defaults or {})}
         own_name = getattr(function, "__name__", "<none>")
         if name is None and own_name.startswith("<"):
             raise Misconfigured('This function has no name of its own. Give it one: app.task(name="export")')
@@ -97,7 +100,7 @@ class TaskFunction(Generic[C, P, R]):
         first = list(signature_of(function).parameters.values())[:filled_count]
         if sum(one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD) for one in first) < filled_count:
             raise Misconfigured(
-                f"{self.name} must take the claim and the steps that it asks for as its first parameters."
+                f"{self.name} must take the claim, the session and the steps that it asks for as its first parameters."
             )
 
     def __repr__(self) -> str:
@@ -120,7 +123,7 @@ class TaskFunction(Generic[C, P, R]):
         Raises InvalidEnvelope for an option that does not exist.
         """
         _check_options(options)
-        return MessageMaker(self._payload, self.queue, {"max_attempts": self.max_attempts, **options})
+        return MessageMaker(self._payload, self.queue, self._defaults | replacing_alternatives(options))
 
     if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
 
@@ -154,7 +157,11 @@ class TaskFunction(Generic[C, P, R]):
         try:
             arguments = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            asks = [word for word, name in (("claim", "claim"), ("steps", "task")) if f"{name!r}" in str(error)]
+            asks = [
+                word
+                for word, name in (("claim", "claim"), ("session", "session"), ("steps", "task"))
+                if f"{name!r}" in str(error)
+            ]
             hint = f" For the worker's, make it the first parameter, and declare {asks[0]}=True." if asks else ""
             raise InvalidEnvelope(f"{self.name}.message(): {error}.{hint}", field="payload") from None
         payload: dict[str, Any] = {FUNCTION_KEY: self.name}
@@ -189,6 +196,13 @@ class TaskFunction(Generic[C, P, R]):
         else:
             problem = f"must be {type_name(reader.annotation)}, and this {type(value).__name__} does not fit"
         raise InvalidEnvelope(f"{subject} {problem}.", field=name)
+
+    def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
+        """For the worker: return a key of a payload that is no parameter here, but could be one in other code."""
+        for key in payload:
+            if key not in self._signature.parameters and key.isidentifier() and is_text_key(key):
+                return None if self._named(Parameter.VAR_KEYWORD) else key
+        return None
 
     def _arguments(self, payload: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """For the worker: return the arguments of a payload. Raises MismatchError."""
@@ -225,7 +239,7 @@ class MessageMaker(Generic[P]):
 
     _payload: Callable[[Sequence[Any], dict[str, Any]], dict[str, Any]] = field(repr=False)
     _queue: str
-    _options: MessageOptions
+    _options: Mapping[str, Any]
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """See `TaskFunction.message`."""

@@ -20,6 +20,13 @@ FUNCTION_KEY: Final = "recovery:function"
 """The key of a payload that names a task function. No parameter can have this name."""
 
 
+class DefaultNumber(int):
+    """The default of an option. Its type tells it from the same number as an argument."""
+
+
+DEFAULT_MAX_ATTEMPTS: Final = DefaultNumber(3)
+
+
 class Recipient(Enum):
     """Who gets the reply if nobody is named."""
 
@@ -74,7 +81,7 @@ class Envelope:
     sender: str
     payload: dict[str, Any] = field(repr=False, hash=False)
     deadline: float | datetime | None = None
-    max_attempts: int = 3
+    max_attempts: int = DEFAULT_MAX_ATTEMPTS
     hops: int = 0
     kind: str = "task"
     queue: str = field(default=DEFAULT_QUEUE, kw_only=True)
@@ -106,7 +113,7 @@ class Message:
     delay: Duration | None = None
     run_at: float | datetime | None = None
     priority: int = 0
-    max_attempts: int = 3
+    max_attempts: int = DEFAULT_MAX_ATTEMPTS
     reply_to: ReplyTo = SENDER
     message_id: str | None = None
     traceparent: str | None = None
@@ -192,7 +199,8 @@ class Claim:
 
     `fence` is the number of the claim. Each later claim of the task has a higher one. `checkpoint` is what earlier
     attempts have stored with `Queue.checkpoint`. `approval` is set by a worker that insists on one.
-    `budget_usd` is the budget of the task's request.
+    `budget_usd` is the budget of the task's request. `has_default_attempts` says that the sender gave no
+    `max_attempts`. `is_final` is set only for `App.on_failure`, if the task has failed for good.
     """
 
     task_id: str
@@ -213,6 +221,8 @@ class Claim:
     budget_usd: float | None = field(default=None, repr=False, compare=False, kw_only=True)
     title: str | None = field(default=None, repr=False, compare=False, kw_only=True)
     approval: Approval | None = field(default=None, repr=False, compare=False, kw_only=True)
+    has_default_attempts: bool = field(default=False, repr=False, compare=False, kw_only=True)
+    is_final: bool = field(default=False, repr=False, compare=False, kw_only=True)
 
     @property
     def is_last_attempt(self) -> bool:

@@ -6,12 +6,14 @@ the inbox or the tasks table.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
 from recovery.model.inputs.costs import BUDGET
+from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
 from recovery.model.traces import TRACEPARENT
 from recovery.model.validation import DURATION_OF, checked_int
 
@@ -51,7 +53,10 @@ class Options:
 
     priority: int = option(0, integer(0, PRIORITY_MAX), "Higher ones come first.")
     max_attempts: int = option(
-        3, integer(1, ATTEMPTS_LIMIT), "By default, 3. At most `attempts_max`, by default 10.", is_shown=False
+        int(DEFAULT_MAX_ATTEMPTS),
+        integer(1, ATTEMPTS_LIMIT),
+        "By default that of the task function, or 3. At most `attempts_max`, by default 10.",
+        is_shown=False,
     )
     delay: float = option(
         0.0, seconds(0.0, EXPIRES_IN_MAX), "After how many seconds it can be claimed.", is_timing=True
@@ -105,7 +110,15 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
     return options
 
 
+def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return options that replace earlier ones: a `deadline` also clears an earlier `expires_in`, and so on."""
+    cleared = {name: None for pair in DURATION_OF.items() if not options.keys().isdisjoint(pair) for name in pair}
+    return {**cleared, **options}
+
+
 def _checked_attempts(value: object, attempts_max: int) -> Any:
+    if type(value) is DefaultNumber:
+        return int(value)
     if type(value) is int and value > attempts_max:
         remedy = "The setting attempts_max, or --attempts-max, raises that limit."
         raise InvalidEnvelope(

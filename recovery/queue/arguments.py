@@ -9,8 +9,9 @@ from typing import Any, Final, TypeVar
 from recovery.errors import InvalidEnvelope
 from recovery.model.filters import TaskFilter
 from recovery.model.inputs.messages import NewMessage, listed_message, own_message
-from recovery.model.messages import SENDER, Message, Payload, Task
-from recovery.model.options import OPTIONS
+from recovery.model.messages import DEFAULT_MAX_ATTEMPTS as DEFAULT_MAX_ATTEMPTS
+from recovery.model.messages import SENDER, DefaultNumber, Message, Payload, Task
+from recovery.model.options import OPTIONS, replacing_alternatives
 from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.operations.listing import PAGE_MAX
 from recovery.storage.settings import Settings
@@ -18,12 +19,7 @@ from recovery.storage.settings import Settings
 R = TypeVar("R")
 
 
-class _Default(int):
-    """A default that can be told from the same number as an argument, which replaces the option of a Message."""
-
-
-DEFAULT_PRIORITY: Final = _Default(OPTIONS["priority"].default)
-DEFAULT_MAX_ATTEMPTS: Final = _Default(OPTIONS["max_attempts"].default)
+DEFAULT_PRIORITY: Final = DefaultNumber(OPTIONS["priority"].default)
 _DEFAULTS: Final = {"priority": DEFAULT_PRIORITY, "max_attempts": DEFAULT_MAX_ATTEMPTS, "reply_to": SENDER}
 """The defaults of `send` that are not None."""
 
@@ -41,7 +37,7 @@ def message_to_send(to: str | Message, payload: Payload | None, settings: Settin
         return own_message(to, payload, settings, **{"message_id": None, **chosen})
     if payload is not None:
         raise InvalidEnvelope("A Message has its payload already. Leave out payload.", field="payload")
-    return listed_message(replace(to, **chosen), "to", settings)
+    return listed_message(replace(to, **replacing_alternatives(chosen)), "to", settings)
 
 
 def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[NewMessage]:

@@ -30,6 +30,8 @@ def message_body(message: NewMessage) -> dict[str, Any]:
 def following_body(message: NewMessage) -> dict[str, Any]:
     """Return a message that follows from a task, as the service takes it."""
     body = message.changed_options()  # An older service takes whatever uses no newer option.
+    if not message.has_default_attempts:
+        body["max_attempts"] = message.max_attempts
     if not message.inherits_recipient:
         body["reply_to"] = message.reply_to
     return {"to": message.queue, "payload": json.loads(message.payload), **body}

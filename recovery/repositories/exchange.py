@@ -87,6 +87,8 @@ class ExchangeRepository(Repository):
                 answers.append(JustFinished(states.DONE, row.fence))
             elif update.action is Action.RENEW:
                 renewed.append(row)
+                if update.max_attempts is not None:
+                    self._store_max_attempts(row, update.max_attempts)
                 answers.append(Updated(states.RUNNING, row.fence, lease_until))
             elif update.action is Action.SUSPEND and update.step is not None:
                 answers.append(self._suspend(row, update.step))
@@ -100,6 +102,12 @@ class ExchangeRepository(Repository):
             self.endings.end_attempts(ends)
         self.endings.finish_rows(finished, are_keys_locked=True)
         return tuple(answers)
+
+    def _store_max_attempts(self, row: TaskRow, max_attempts: int) -> None:
+        """A worker never overrules the sender, and cannot take back the attempts that the task has had."""
+        tasks = self.tables.tasks
+        change = tasks.update().where(tasks.c.number == row.number, tasks.c.has_default_attempts)
+        self.execute(change.values(max_attempts=max(max_attempts, row.attempts)))
 
     def _without_locked_keys(
         self, rows: dict[str, IdentifiedTaskRow], updates: Sequence[Update]

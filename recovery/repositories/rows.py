@@ -129,6 +129,7 @@ class StoredTaskRow(NamedTaskRow):
     result: str | None
     resolved_at: float | None
     budget_usd: float | None
+    has_default_attempts: bool | None
     cost_usd: float | None
 
 

@@ -139,7 +139,6 @@ def test_4_20_other_arguments_are_refused_at_once(app, arguments, text):
         ({"recovery:function": ["f"]}, "names no function"),
         ({"recovery:function": "f"}, "invalid payload (n)"),
         ({"recovery:function": "f", "n": "1"}, "invalid payload (n)"),
-        ({"recovery:function": "f", "n": 1, "m": 1}, "no parameter 'm'"),
     ],
 )
 def test_4_20_a_payload_that_does_not_fit_fails_at_once(queue, app, payload, text):

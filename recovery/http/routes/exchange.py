@@ -48,6 +48,7 @@ from recovery.model.exchange import LOST, Action, Declined, Demand, Exchange, Ex
 from recovery.model.fields import TEXT_KEY, integer, one_of
 from recovery.model.inputs.costs import COST, RunCost
 from recovery.model.inputs.messages import following_messages
+from recovery.model.options import OPTIONS
 from recovery.model.validation import (
     BATCH_MAX,
     NAMES_MAX,
@@ -74,6 +75,10 @@ def _read_result(value: object, name: str, context: Context) -> str:
     return encoded_json(value, name, context.queue.settings.json_bytes_max)
 
 
+def _read_attempts(value: object, name: str, context: Context) -> int:
+    return checked_int(value, name, 1, context.queue.settings.attempts_max)
+
+
 UPDATE_FIELDS: Final[Fields] = {
     "claim": OWN_CLAIM.required(),
     "action": Field({"enum": ACTIONS}, _read_action).required(),
@@ -90,6 +95,9 @@ UPDATE_FIELDS: Final[Fields] = {
     "isolate": FLAG.described("true: its process has died, so it must run alone next time."),
     "declined": checked_by(DECLINED.schema, lambda value, name: Declined(DECLINED.check(value, name))).described(
         "With `release`: why it was not run."
+    ),
+    "max_attempts": Field(OPTIONS["max_attempts"].rule.schema, _read_attempts).described(
+        "With `renew`: replaces that of a task whose claim says `has_default_attempts`."
     ),
 }
 DEMAND_FIELDS: Final[Fields] = {

@@ -18,6 +18,7 @@ from recovery.model.messages import (
     DEFAULT_QUEUE,
     SENDER,
     AuthContext,
+    DefaultNumber,
     Envelope,
     Message,
     Payload,
@@ -54,6 +55,7 @@ class StoredTask(StoredMessage, Protocol):
     deadline: float
     reply_to: str | None
     budget_usd: float | None
+    has_default_attempts: bool | None
 
 
 @dataclass(slots=True, eq=False)
@@ -71,6 +73,8 @@ class NewMessage(Options):
     """The row of the task from which this message was sent, or that it retries."""
     caller: StoredTask | None = field(default=None, repr=False)
     """The row of the task that waits for this one."""
+    has_default_attempts: bool = False
+    """Whether the sender gave no `max_attempts` (clause 4.27). That is no part of the fingerprint."""
     is_retry: bool = False
     inherits_recipient: bool = False
     """Whether the reply goes to whoever gets that of the parent (clause 6.4)."""
@@ -142,6 +146,7 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
         hops=checked_int(envelope.hops, "hops", 0, HOPS_MAX),
         queue=checked_text(envelope.queue, "queue"),
         reply_to=_recipient(envelope),
+        has_default_attempts=type(envelope.max_attempts) is DefaultNumber,
         **checked_options(envelope, settings.attempts_max),
     )
     message.traceparent = message.traceparent or current_traceparent()
@@ -218,6 +223,7 @@ def retried(row: StoredTask, expires_in: float) -> NewMessage:
         expires_in=expires_in,
         parent=row,
         is_retry=True,
+        has_default_attempts=bool(row.has_default_attempts),
         **{name: getattr(row, name) for name in STORED_OPTIONS},
     )
     message.budget_usd = None  # It stays with the first task of the request.

@@ -46,6 +46,7 @@ class ContinuationRepository(Repository):
         _check_done(row)
         key = row.key or f"continue:{row.task_id[:12]}"  # Two agents cannot share a conversation and a worktree.
         message = replace(message, queue=row.queue, key=key, priority=row.priority, max_attempts=row.max_attempts)
+        message.has_default_attempts = bool(row.has_default_attempts)
         child = make_child(message, row)
         child.hops = row.hops  # It has come through no further agent.
         (ack,) = MessageRepository(self.unit).receive([child])

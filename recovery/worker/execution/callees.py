@@ -28,6 +28,7 @@ class Callee:
         self._function = function = route.function
         self.name = None if function is None else function.name
         """That of a task function."""
+        self.max_attempts = None if function is None else function.max_attempts
         self._parse: Callable[[Any], Any] | None = None
         if function is None:
             self._wants_claim, self.takes_steps = handlers.wants_claim(self.handler), handlers.wants_task(self.handler)
@@ -35,6 +36,10 @@ class Callee:
         else:
             self._wants_claim, self.takes_steps, self._parse = route.takes_claim, route.takes_steps, function._arguments
             _ = function._readers
+
+    def unknown_parameter(self, claim: Claim) -> str | None:
+        """Name an argument of a task that only another version of the function can take, if there is one."""
+        return None if self._function is None else self._function._unknown_parameter(claim.payload)
 
     def call(self, claim: Claim, new_steps: Callable[[Callee], object]) -> Any:
         """Call it for a task. `new_steps` returns what it gets as `task`, if it takes steps."""

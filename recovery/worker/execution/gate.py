@@ -1,11 +1,11 @@
-"""Keeps the handlers that insist on approval from the tasks that have none."""
+"""What must be stored before a handler is called: the max_attempts of its function, and an approval."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from recovery import handlers
 from recovery.app import FunctionRoutes, Route
@@ -13,14 +13,15 @@ from recovery.compat.claims import update_in_place
 from recovery.errors import Fenced, Misconfigured, RecoveryError
 from recovery.model import states
 from recovery.model.durations import Duration
-from recovery.model.exchange import Updated
-from recovery.model.workflows.approvals import Decision
+from recovery.model.exchange import LOCKED, Action, Exchange, Update, Updated
+from recovery.model.workflows.approvals import Guard
 from recovery.queue import Queue
 from recovery.worker import endings
-from recovery.worker.execution.attempt import Attempt, Ending, Kind
+from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
 
+R = TypeVar("R")
 NO_ASKER: Final = (
     "To ask for an approval, the worker needs a name. Start it with --as NAME, or open its queue with principal=..."
 )
@@ -65,16 +66,58 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
     queue.runtime.check_approvals(people)
 
 
-def ending_without_approval(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Return how an attempt ends before its handler is called, or None if its claim now has an `approval`."""
+def needs_gate(attempt: Attempt) -> bool:
+    """Whether `ending_at_gate` has anything to do."""
+    return attempt.callee.guard is not None or _lacks_own_attempts(attempt)
+
+
+def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
+    """Return how an attempt ends before its handler is called, or None if it may begin."""
+    problem = "The max_attempts of a task cannot be stored"
     try:
-        decision = _decision(queue, attempt)
+        if _lacks_own_attempts(attempt) and (ending := _store_own_attempts(queue, attempt)) is not None:
+            return ending
+        problem = "The approval of a task cannot be checked"
+        return None if attempt.callee.guard is None else _ending_without_approval(queue, attempt, attempt.callee.guard)
     except Fenced as error:
         return Ending(Kind.LOST, None, error.reason)
     except Exception as error:  # noqa: BLE001 - whatever it is, the handler must not run
-        problem = error if isinstance(error, RecoveryError) else handlers.origin(error)
-        pause = handlers.Postponed(f"The approval of a task cannot be checked: {problem}", began=False)
-        return endings.of_error(attempt.claim, pause)
+        cause = error if isinstance(error, RecoveryError) else handlers.origin(error)
+        return endings.of_error(attempt.claim, handlers.Postponed(f"{problem}: {cause}", began=False))
+
+
+def _lacks_own_attempts(attempt: Attempt) -> bool:
+    claim = attempt.claim
+    return claim.has_default_attempts and attempt.callee.max_attempts not in (None, claim.max_attempts)
+
+
+def _store_own_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
+    """Store it before the function begins, so that it also holds if this worker dies (clause 4.27)."""
+    own = attempt.callee.max_attempts or 1
+    if queue.runtime.is_service:
+        own = min(own, queue.settings.attempts_max)
+
+    def store() -> Updated | None:
+        update = Update(attempt.claim, Action.RENEW, max_attempts=own)
+        (answer,) = queue.runtime.exchange(Exchange(attempt.claim.owner, [update])).updated
+        return None if answer.state == LOCKED else answer
+
+    answer = _until_answered(attempt, store)
+    if answer is None or attempt.interruption is not None:
+        return endings.released(attempt.claim, began=False)
+    if answer.lease_until is None:
+        return Ending(Kind.LOST, None, answer.reason)
+    attempt.renew(max(answer.fence, attempt.claim.fence), answer.lease_until, attempt.renewed_at)
+    for claim in (attempt.handlers_claim, attempt.claim):
+        update_in_place(claim, max_attempts=own)
+    if attempt.claim.attempt > own:  # A worker of an earlier release has used them up.
+        return endings.failed(attempt.claim, states.ATTEMPTS_EXHAUSTED, states.ATTEMPTS_EXHAUSTED, retryable=False)
+    return None
+
+
+def _ending_without_approval(queue: Queue, attempt: Attempt, guard: Guard) -> Ending | None:
+    """Return None if the claim now has an `approval`."""
+    decision = _until_answered(attempt, lambda: queue.runtime.decide_approval(replace(attempt.claim), guard))
     if decision is not None and decision.approval is None:
         kind = Kind.SUSPENDED if decision.state in states.TASK_OPEN else Kind.PERMANENT
         return Ending(kind, None, decision.reason, stored=Updated(decision.state, attempt.claim.fence))
@@ -85,12 +128,13 @@ def ending_without_approval(queue: Queue, attempt: Attempt) -> Ending | None:
     return None
 
 
-def _decision(queue: Queue, attempt: Attempt) -> Decision | None:
-    """Wait out an outage, which the keeper reports. Return None if the attempt must end first."""
-    assert attempt.callee.guard is not None
+def _until_answered(attempt: Attempt, ask: Callable[[], R | None]) -> R | None:
+    """Wait out a locked row, or an outage, which the keeper reports. Return None if the attempt must end first."""
     while not attempt.should_stop():
         try:
-            return queue.runtime.decide_approval(replace(attempt.claim), attempt.callee.guard)
+            if (answer := ask()) is not None:
+                return answer
+            time.sleep(POLL_SECONDS)
         except NO_ANSWER:
             time.sleep(PAUSE_SECONDS)
     return None

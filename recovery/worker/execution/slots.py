@@ -100,7 +100,15 @@ class Slots:
         health.running += 1
         if attempt.callee.name is None:
             name = claim.function if self._has_functions else None
-            return None if name is None else self._decline_unknown(claim, name, now)
+            if name is None:
+                return None
+            health.running -= 1
+            remedy = "If it was renamed, add this name to its aliases."
+            return self._decline_unknown(claim, f"function {name!r}", remedy, now)
+        if (parameter := attempt.callee.unknown_parameter(claim)) is not None:
+            health.running -= 1
+            remedy = "If it was removed, add it again with a default."
+            return self._decline_unknown(claim, f"parameter {parameter!r} of {attempt.callee.name!r}", remedy, now)
         if health.paused_until > now or (health.pause_seconds and health.running > 1):
             seconds = min(max(health.paused_until - now, PUT_OFF_SECONDS), PAUSES[1])
             reason = f"the worker has paused the function {attempt.callee.name!r}. {health.reason}"
@@ -108,21 +116,17 @@ class Slots:
             return endings.declined(claim, Declined.PAUSED, reason, seconds)
         return None
 
-    def _decline_unknown(self, claim: Claim, name: str, now: float) -> Ending:
+    def _decline_unknown(self, claim: Claim, unknown: str, remedy: str, now: float) -> Ending:
         """In a rolling deploy, a newer worker comes soon. The longer none has come, the longer the task is put off."""
-        if name not in self._unknown_since:
+        if unknown not in self._unknown_since:
             if len(self._unknown_since) == UNKNOWN_NAMES_MAX:
                 self._unknown_since.clear()
-            self._unknown_since[name] = now
+            self._unknown_since[unknown] = now
             logger.warning(
-                "This worker has no function %r in %r, and leaves its tasks to others. If it was renamed, add this "
-                "name to its aliases.",
-                name,
-                claim.queue,
+                "This worker has no %s in %r, and leaves its tasks to others. %s", unknown, claim.queue, remedy
             )
-        self.health[claim.queue].running -= 1
-        seconds = min(max(now - self._unknown_since[name], PUT_OFF_SECONDS), PAUSES[1])
-        return endings.declined(claim, Declined.UNKNOWN, f"the worker has no function {name!r}", seconds)
+        seconds = min(max(now - self._unknown_since[unknown], PUT_OFF_SECONDS), PAUSES[1])
+        return endings.declined(claim, Declined.UNKNOWN, f"the worker has no {unknown}", seconds)
 
     def _health_of(self, attempt: Attempt) -> QueueHealth:
         return self._function_health.get(attempt.callee) or self.health[attempt.claim.queue]
