@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 from weakref import WeakSet
 
@@ -43,6 +43,16 @@ class Begin:
     row_lock_seconds: float
     by_index: bool = False
     is_own_engine: bool = False
+    is_unobserved: bool = field(default=False, compare=False)
+    """Whether statements may bypass SQLAlchemy: the engine is the queue's own, and nobody listens to them."""
+
+
+class Rows(NamedTuple):
+    """The whole answer to a statement."""
+
+    columns: tuple[str, ...]
+    rows: Sequence[Sequence[Any]]
+    rowcount: int
 
 
 class Changes(NamedTuple):
@@ -182,9 +192,11 @@ class Backend(Protocol):
         """Make a listener of a connection that nothing else uses. Return None if it cannot be one."""
         ...
 
-    def insert(
-        self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]
-    ) -> sa.CursorResult[Any]:
+    def execute(self, connection: sa.Connection, statement: sa.Executable, parameters: Mapping[str, Any]) -> Rows:
+        """Run a statement of Core. See `compiled` for one that is built once."""
+        ...
+
+    def insert(self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]) -> Rows:
         """Run an INSERT for one or many rows, which have the same columns."""
         ...
 
@@ -195,7 +207,7 @@ class Backend(Protocol):
         parameters: Mapping[str, Any],
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
-    ) -> sa.CursorResult[Any]:
+    ) -> Rows:
         """Run an UPDATE and then, if it has changed as many rows as there are to insert, an INSERT."""
         ...
 
@@ -206,7 +218,7 @@ class Backend(Protocol):
         names: tuple[str, ...],
         by_number: Mapping[int, Sequence[Any]],
         shared: Mapping[str, Any],
-    ) -> sa.CursorResult[Any]:
+    ) -> Rows:
         """Run an UPDATE that gives each row its own values for the columns `names`, and all rows the `shared` ones."""
         ...
 
