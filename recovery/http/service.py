@@ -28,13 +28,13 @@ from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import owner_prefix
 from recovery.model.access.webhooks import PATH_PREFIX
 from recovery.model.encoding.canonical import task_id
+from recovery.model.filters import PAGE_MAX, TaskFilter
 from recovery.model.labels import requests_of
 from recovery.model.logs import Log
 from recovery.model.messages import Access, AuthContext, Task
 from recovery.model.states import ASKED, TASK_ENDED
 from recovery.model.validation import is_text_key
 from recovery.operations.explain import Explanation
-from recovery.operations.listing import PAGE_MAX
 from recovery.queue import PrincipalMethods, Queue, database_runtime
 from recovery.storage.backends import open_engine
 from recovery.worker import NOTE_SECONDS
@@ -264,7 +264,7 @@ def may_answer(task: Task, access: Access) -> bool:
 
 def without_payload(task: Task) -> Task:
     """Return a task for somebody who may see only its result. The fingerprint would give the payload away."""
-    return replace(task, payload=None, fingerprint="", title=None)
+    return replace(task, payload=None, fingerprint="", title=None, progress=None, fraction=None)
 
 
 def visible_part(task: Task, access: Access) -> Task | None:
@@ -280,6 +280,13 @@ def checked_visible(task: Task | None, access: Access) -> Task:
     if part is None:
         raise Problem(404, NOT_FOUND)
     return part
+
+
+def own_filter(wanted: TaskFilter, access: Access) -> TaskFilter | None:
+    """Narrow a filter to what a principal may list. Return None if it asks for the tasks of another."""
+    if access.operates:
+        return wanted
+    return replace(wanted, sender=access.name) if wanted.sender in (None, access.name) else None
 
 
 def check_may_work(names: Sequence[Any], access: Access) -> None:

@@ -1,7 +1,7 @@
 """Which tasks are listed: one filter for `Queue.tasks`, the commands, the API and the page.
 
 A new criterion is declared here and named in `Queue.tasks`. It is compared with the column of its name, unless
-`operations.listing` has another condition for it.
+`repositories.tasks.lists` has another condition for it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final, Self
 
 from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, one_of, parse_time
-from recovery.model.states import RETRYING, TASK_STATES
+from recovery.model.states import OPEN, RETRYING, TASK_STATES
+
+PAGE_MAX: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +45,9 @@ class TaskFilter:
         TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case matters."
     )
     queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks of this queue.")
+    function: str | None = criterion(TEXT_KEY, "Function", "--function NAME", "Only tasks of this task function.")
     state: str | None = criterion(
-        one_of((*TASK_STATES, RETRYING)), "State", "--state STATE", "Only tasks in this state."
+        one_of((*TASK_STATES, OPEN, RETRYING)), "State", "--state STATE", "Only tasks in this state."
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks of this sender.")
     key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")

@@ -11,6 +11,7 @@ from recovery.model.validation import safe_text
 
 OUTPUT_CHARACTERS_MAX: Final = 16_000
 PROGRESS_BYTES_MAX: Final = 300
+CUT_MARK: Final = "…"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,13 +43,21 @@ def storable_end(output: str) -> str:
 
 
 def checked_progress(text: object, fraction: object) -> tuple[str | None, float | None]:
-    """Return a progress that can be stored. A long text is cut. Raises InvalidEnvelope for a wrong fraction."""
-    line = None if text is None else safe_text(text, PROGRESS_BYTES_MAX)
+    """Return a progress that can be stored. Raises InvalidEnvelope for a wrong fraction."""
+    line = None if text is None else _progress_text(text)
     if fraction is None:
         return line, None
     if not isinstance(fraction, int | float) or not 0 <= fraction <= 1:
         raise InvalidEnvelope("fraction must be a number from 0 to 1, such as done / total.", field="fraction", limit=1)
     return line, float(fraction)
+
+
+def _progress_text(text: object) -> str:
+    """A text that is cut ends with a mark."""
+    line = safe_text(text, PROGRESS_BYTES_MAX + 4)  # Enough for one more character.
+    if len(line.encode()) <= PROGRESS_BYTES_MAX:
+        return line
+    return safe_text(line, PROGRESS_BYTES_MAX - len(CUT_MARK.encode())) + CUT_MARK
 
 
 def without_colours(output: str) -> str:

@@ -296,6 +296,8 @@ class Task:
 
     `budget_usd` is the budget of its request. `cost_usd` is what its own runs have reported, and `unknown_cost_runs`
     counts those runs of agents that have reported nothing.
+
+    `started_at` is when its latest attempt began. `progress` and `fraction` are the latest that it has reported.
     """
 
     task_id: str
@@ -332,6 +334,9 @@ class Task:
     cost_usd: float | None = field(default=None, kw_only=True)
     unknown_cost_runs: int = field(default=0, kw_only=True)
     title: str | None = field(default=None, repr=False, kw_only=True)
+    started_at: float | None = field(default=None, kw_only=True)
+    progress: str | None = field(default=None, repr=False, kw_only=True)
+    fraction: float | None = field(default=None, kw_only=True)
     principal: str = former_field()
     last_owner: str | None = former_field()
 

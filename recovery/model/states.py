@@ -32,6 +32,8 @@ TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)
 """The ends that nobody has asked for."""
 RETRYING: Final = "retrying"
 """Not stored, but a state to list by: pending after an attempt that has failed."""
+OPEN: Final = "open"
+"""Another one to list by: any of `TASK_OPEN`."""
 TASK_STATES: Final = TASK_OPEN + TASK_ENDED
 REPLY_STATES: Final = (PENDING, SENDING, SENT, DEAD)
 

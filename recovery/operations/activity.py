@@ -110,10 +110,3 @@ def _samples(tasks: sa.Table, first: int, last: int) -> Iterator[tuple[int, sa.C
 def database_time(connection: sa.Connection, settings: Settings) -> float:
     """Return the time by the clock that tasks are stamped with."""
     return float(Repository(Unit(connection, settings)).execute(sa.select(NOW)).scalar_one())
-
-
-def claim_times(connection: sa.Connection, settings: Settings, task_ids: list[str]) -> dict[str, float | None]:
-    """Return when each of some tasks was last claimed."""
-    tasks, inbox = settings.tables.tasks, settings.tables.inbox
-    claims = sa.select(inbox.c.task_id, tasks.c.claimed_at).join_from(inbox, tasks, tasks.c.number == inbox.c.number)
-    return {row.task_id: row.claimed_at for row in connection.execute(claims.where(inbox.c.task_id.in_(task_ids)))}

@@ -23,12 +23,13 @@ from recovery.model.schedules import Schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
-from recovery.operations.listing import has_state, list_queues
+from recovery.operations.listing import list_queues
 from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.journal import RESOLVE, RETRY, TASK
 from recovery.repositories.schedules import ScheduleTimeRow
+from recovery.repositories.tasks.lists import has_state
 from recovery.repositories.workflows.notices import of_notice
 from recovery.repositories.workflows.questions import is_open_question
 from recovery.storage.clock import NOW

@@ -1,107 +1,32 @@
-"""Find and list tasks and queues. Nothing is changed."""
+"""Find a task, list the queues, and sum up a chain. Nothing is changed."""
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.errors import NotFound
 from recovery.model import states
-from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX
-from recovery.model.filters import TaskFilter
+from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released here
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.repositories import LookupRepository, Unit, WorkerRepository
+from recovery.repositories import ListRepository, Unit, WorkerRepository
 from recovery.repositories.base import Repository
-from recovery.repositories.rows import StoredTaskRow
-from recovery.repositories.tasks.queries import as_task, stored_tasks
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import Tables, in_state, is_parked, is_running
+from recovery.storage.schema import in_state, is_parked, is_running
 from recovery.storage.settings import Settings
 
-PAGE_MAX: Final = 1_000
 MATCHES_MAX: Final = 10
 ID_CHARACTERS_MIN: Final = 8
 
 
-def list_tasks(
-    connection: sa.Connection, settings: Settings, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None
-) -> list[Task]:
-    """Return a page of tasks in order of receipt, the newest first unless `newest` is false.
-
-    A task whose lease has expired waits for a worker: it is shown as pending.
-    """
-    tasks, inbox = settings.tables.tasks, settings.tables.inbox
-    conditions = [_condition(settings.tables, name, value) for name, value in wanted.arguments().items()]
-    if after is not None:
-        last = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
-        conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
-    order = tasks.c.number.desc() if newest else tasks.c.number
-    repository = LookupRepository(Unit(connection, settings))
-    rows = repository.fetch(
-        StoredTaskRow, stored_tasks(settings.tables).where(*conditions).order_by(order).limit(limit)
-    )
-    return repository.with_retries([_listed(row) for row in rows])
-
-
-def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
-    """Return one criterion of a filter as SQL."""
-    tasks, inbox = tables.tasks, tables.inbox
-    condition: sa.ColumnElement[bool]
-    match name:
-        case "state":
-            condition = has_state(tasks, value)
-        case "root":
-            number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
-            condition = (inbox.c.root == number) | (inbox.c.number == number)
-        case "message_id":
-            is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
-            own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
-            condition = sa.func.replace(own_id, value, "") != own_id  # LIKE would ignore case on SQLite.
-        case "title":
-            condition = inbox.c.title.regexp_match("".join(map(_in_any_case, value)))
-        case "search":
-            condition = _condition(tables, "title", value) | _condition(tables, "message_id", value)
-        case "since":
-            condition = tasks.c.received_at >= value
-        case "until":
-            condition = tasks.c.received_at < value
-        case "ended_since":
-            condition = tasks.c.ended_at >= value
-        case "ended_until":
-            condition = tasks.c.ended_at < value
-        case _:
-            condition = (tasks if name in tasks.c else inbox).c[name] == value
-    return condition
-
-
-def _in_any_case(character: str) -> str:
-    """Return a pattern for one character. `lower` knows only ASCII on SQLite, and follows the locale on PostgreSQL."""
-    forms = {character, character.lower(), character.upper(), character.upper().lower()}
-    if "Σ" in forms:
-        forms.add("ς")  # At the end of a word.
-    letters = sorted(form for form in forms if len(form) == 1)
-    return f"[{''.join(letters)}]" if len(letters) > 1 else re.escape(character)
-
-
-def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
-    """Whether a task is listed and counted under this state."""
-    is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
-    if state == states.RETRYING:
-        return in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
-    if state == states.PENDING:
-        return in_state(tasks, state) | is_lost
-    return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
-
-
-def _listed(row: StoredTaskRow) -> Task:
-    return replace(as_task(row), state=states.PENDING) if row.has_lease_expired() else as_task(row)
+def list_tasks(connection: sa.Connection, settings: Settings, wanted: TaskFilter, **page: Any) -> list[Task]:
+    """`ListRepository.tasks`, under its released name."""
+    return ListRepository(Unit(connection, settings)).tasks(wanted, **page)
 
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:

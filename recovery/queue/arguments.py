@@ -7,13 +7,12 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.filters import TaskFilter
+from recovery.model.filters import PAGE_MAX, TaskFilter
 from recovery.model.inputs.messages import NewMessage, listed_message, own_message
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS as DEFAULT_MAX_ATTEMPTS
 from recovery.model.messages import SENDER, DefaultNumber, Message, Payload, Task
 from recovery.model.options import OPTIONS, replacing_alternatives
 from recovery.model.validation import BATCH_MAX, checked_int
-from recovery.operations.listing import PAGE_MAX
 from recovery.storage.settings import Settings
 
 R = TypeVar("R")

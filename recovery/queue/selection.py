@@ -8,7 +8,7 @@ from typing import Final
 
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Task
-from recovery.model.states import ASKED, BLOCKED, PENDING, RUNNING, SUSPENDED
+from recovery.model.states import ASKED, BLOCKED, OPEN, PENDING, RUNNING, SUSPENDED
 from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
@@ -46,7 +46,7 @@ def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, new
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
     """Yield the tasks that fit, except for their own calls. A filter without a state means all open ones."""
     callers = set()
-    for state in [wanted.state] if wanted.state else CANCEL_ORDER:
+    for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
         for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):
             if task.state == SUSPENDED:
                 callers.add(task.task_id)

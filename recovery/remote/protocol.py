@@ -18,13 +18,15 @@ from recovery.model.messages import Task
 
 T = TypeVar("T")
 
-PROTOCOL: Final = 4
+PROTOCOL: Final = 5
 NAMED_STEPS: Final = 3
 """The first protocol with names, arguments and notes of steps, and with the warnings of a retry."""
 APPROVALS: Final = 4
 """The first protocol with which a worker can insist on approval."""
 COSTS: Final = 4
 """The first protocol with costs and budgets."""
+FUNCTION_FILTER: Final = 5
+"""The first protocol that lists tasks by function and by the state `open`."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

@@ -26,6 +26,7 @@ from recovery.errors import (
     WrongState,
 )
 from recovery.model.durations import Duration
+from recovery.model.encoding import canonical
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.inputs.messages import STORED, NewMessage, checked_message, following_messages, own_message
@@ -51,6 +52,7 @@ from recovery.model.messages import (
     WorkerPause,
 )
 from recovery.model.options import EXPIRES_IN_MAX
+from recovery.model.states import OPEN
 from recovery.model.validation import (
     checked_comment,
     checked_names,
@@ -238,9 +240,21 @@ class RemoteQueue(HasSession, FormerQuiet):
         options: dict[str, Any] = {"chain": True} if chain else {}
         options |= {} if why is None else {"why": safe_text(why)}
         try:
-            return bool(self._act("cancel", task_id, by, options)["cancelled"])
+            self._service.check_actor(by)
+            return bool(self._act("cancel", self._task_id_of(task_id), by, options)["cancelled"])
         except NotFound:
             return False
+
+    def _task_id_of(self, identity: str) -> str:
+        """Return the id of the task with this id, or else of the token's own message with it. Raises NotFound.
+
+        The service would also take the first characters of an id and, from an operator, anybody's message id.
+        """
+        if is_text_key(identity):
+            for task_id in (identity, canonical.task_id(str(self.settings.principal), identity)):
+                if (task := self.task(task_id)) is not None and task.task_id == task_id:
+                    return task_id
+        raise NotFound(identity)
 
     def retry(
         self,
@@ -330,6 +344,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         *,
         state: str | None = None,
         queue: str | None = None,
+        function: str | None = None,
         sender: str | None = None,
         key: str | None = None,
         root: str | None = None,
@@ -347,6 +362,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         wanted = task_filter(
             state=state,
             queue=queue,
+            function=function,
             sender=sender,
             key=key,
             root=root,
@@ -359,6 +375,11 @@ class RemoteQueue(HasSession, FormerQuiet):
             ended_until=ended_until,
         )
         limit = checked_page(limit, after)
+        if (wanted.function is not None or wanted.state == OPEN) and not self._service.knows_function_filter():
+            field, name = (
+                ("state", "the state open") if wanted.function is None else ("function", "a filter by function")
+            )
+            raise InvalidEnvelope(f"The service is too old for {name}. Upgrade the service.", field=field)
         query = wanted.arguments() | {"newest": str(bool(newest)).lower()}
         tasks: list[Task] = []
         while len(tasks) < limit:

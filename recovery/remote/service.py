@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, Unauthoriz
 from recovery.model.messages import Actor, AuthContext, Claim
 from recovery.model.validation import checked_text
 from recovery.remote.bodies import claim_body
-from recovery.remote.protocol import COSTS, NAMED_STEPS, TOLD_LIMITS
+from recovery.remote.protocol import COSTS, FUNCTION_FILTER, NAMED_STEPS, TOLD_LIMITS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
@@ -81,6 +81,10 @@ class RemoteService:
     def knows_costs(self) -> bool:
         """The same for costs and budgets."""
         return self._speaks(COSTS)
+
+    def knows_function_filter(self) -> bool:
+        """The same for lists by function, and of open tasks."""
+        return self._speaks(FUNCTION_FILTER)
 
     def _speaks(self, protocol: int) -> bool:
         if self.protocol < protocol:

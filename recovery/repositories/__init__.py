@@ -24,6 +24,7 @@ from recovery.repositories.tasks.cancellations import CancellationRepository
 from recovery.repositories.tasks.claims import ClaimRepository
 from recovery.repositories.tasks.continuations import ContinuationRepository
 from recovery.repositories.tasks.endings import EndingRepository
+from recovery.repositories.tasks.lists import ListRepository
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.resolutions import ResolutionRepository
 from recovery.repositories.tasks.retries import RetryRepository
@@ -44,6 +45,7 @@ __all__ = [
     "ExchangeRepository",
     "JournalEntryRepository",
     "KeyRepository",
+    "ListRepository",
     "LogRepository",
     "LookupRepository",
     "MessageRepository",

@@ -12,7 +12,11 @@ PIECES = ("a", "A", "é", "É", "e\u0301", "%", "_", "\\", "*", "[a]", " ", "'",
 NAMES = ("q", "Q", "q ", "q%", "é", "1", "1.0")
 MEETS = {
     "search": lambda task, value: value in task.message_id,
-    "state": lambda task, state: task.state == state or (state == "retrying" and task.message_id == "again"),
+    "state": lambda task, state: (
+        task.state == state
+        or (state == "retrying" and task.message_id == "again")
+        or (state == "open" and task.ended_at is None)
+    ),
     "message_id": lambda task, part: part in task.message_id,
     "root": lambda task, root: root in (task.root, task.task_id),
     "since": lambda task, since: task.received_at >= since,
@@ -37,7 +41,8 @@ def fill(queue, clock, rng):
         sender, name = rng.choice(NAMES), rng.choice(NAMES)
         options = [{}, {}, {}, {}, {}, {"hops": 99}, {"deadline": 1}][number % 7]
         message_id = f"{number}{''.join(rng.choices(PIECES, k=4))}"
-        queue.receive(Envelope(message_id, sender, {}, queue=name, **options), AuthContext(sender))
+        payload = {"recovery:function": NAMES[number % 5], "inner": {"recovery:function": NAMES[number % 3]}}
+        queue.receive(Envelope(message_id, sender, payload, queue=name, **options), AuthContext(sender))
         if options:
             continue
         claim = queue.claim("w", [name])

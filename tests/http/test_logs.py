@@ -33,7 +33,7 @@ def test_8_15_a_log_spans_attempts_is_bounded_and_is_purged(remote, queue, clock
     work(queue, second)
     log = remote.logs(task_id)
     assert log == queue.logs(task_id)
-    assert (log.progress, log.fraction, len(log.output), log.end) == ("p" * 300, 0.5, 16_000, 50_009)
+    assert (log.progress, log.fraction, len(log.output), log.end) == ("p" * 297 + "…", 0.5, 16_000, 50_009)
     assert log.output.endswith("é\ufffd?\nagain\n")
     assert "again" not in repr(log)
     clock.advance(queue.settings.retention_seconds + 1)

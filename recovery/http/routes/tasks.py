@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from starlette.responses import Response
 
@@ -35,8 +35,8 @@ from recovery.http.schemas import (
     object_of,
     schema_of,
 )
-from recovery.http.service import checked_visible, shown, visible_part
-from recovery.model.filters import CRITERIA, TaskFilter
+from recovery.http.service import checked_visible, own_filter, shown, visible_part
+from recovery.model.filters import CRITERIA, PAGE_MAX, TaskFilter
 from recovery.model.messages import (
     Access,
     Task,
@@ -45,13 +45,10 @@ from recovery.model.validation import (
     checked_int,
 )
 from recovery.operations.explain import Explanation
-from recovery.operations.listing import PAGE_MAX
 
 routes: Final = Routes()
-READ_MAX: Final = 25
-"""How many tasks are read at once: each can have megabytes."""
 PAGE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""When a page has so many bytes, it ends."""
+"""When a page has so many bytes, it ends: each task can have megabytes."""
 TASK: Final = routes.named(
     "Task", object_of({"task": STRING | meaning("task")} | schema_of(Task, without="task_id")["properties"])
 )
@@ -82,16 +79,16 @@ async def list_tasks(
     after: Annotated[Task | None, AFTER] = None,
 ) -> Response:
     """List the tasks that you have sent. An operator sees those of all."""
-    service, access, criteria = context.service, context.access, task_filter.arguments()
-    if not access.operates and "root" not in criteria and criteria.setdefault("sender", access.name) != access.name:
-        return Answer([])
+    service, access = context.service, context.access
+    wanted = task_filter if task_filter.root is not None else own_filter(task_filter, access)
     texts: list[str] = []
-    while len(texts) < limit and sum(map(len, texts)) < PAGE_BYTES_MAX:
-        count = min(READ_MAX, limit - len(texts))
-        page = await service.call(context.queue.tasks, **criteria, newest=newest, limit=count, after=after)
+    while wanted and len(texts) < limit and (bytes_left := PAGE_BYTES_MAX - sum(map(len, texts))) > 0:
+        options: dict[str, Any] = {"newest": newest, "after": after}
+        count = await service.call(service.runtime.count_within, bytes_left, wanted, limit=limit, **options)
+        page = await service.call(context.queue.tasks, **wanted.arguments(), limit=count, **options) if count else []
         if not page:
             break
-        texts += await service.call(_visible_texts, page, access, task_filter)
+        texts += (await service.call(_visible_texts, page, access, wanted))[: limit - len(texts)]
         after = page[-1]
     return Response(f"[{','.join(texts)}]\n", media_type="application/json")
 
@@ -99,11 +96,13 @@ async def list_tasks(
 def _visible_texts(tasks: Sequence[Task], access: Access, wanted: TaskFilter) -> list[str]:
     parts = (part for task in tasks if (part := visible_part(task, access)) is not None)
     # One by one: other threads cannot run while a text is made.
-    return [json.dumps(shown(part)) for part in parts if not _is_found_by_hidden_title(part, wanted)]
+    return [json.dumps(shown(part)) for part in parts if not _is_found_by_hidden_field(part, wanted)]
 
 
-def _is_found_by_hidden_title(part: Task, wanted: TaskFilter) -> bool:
-    """A search must not tell what a hidden title says."""
+def _is_found_by_hidden_field(part: Task, wanted: TaskFilter) -> bool:
+    """A search must not tell what a hidden title or payload says."""
+    if part.payload is None and wanted.function is not None:
+        return True
     return part.title is None and (wanted.title is not None or (wanted.search or "") not in part.message_id)
 
 

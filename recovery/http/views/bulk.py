@@ -17,15 +17,15 @@ from starlette.responses import Response
 from recovery.errors import NotFound, RateLimited, RecoveryError, WrongState
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.http.requests import number_of
-from recovery.http.service import actor
-from recovery.http.views.forms import FORM_BYTES_MAX, checked_form, filter_texts, own_filter
+from recovery.http.service import actor, own_filter
+from recovery.http.views.forms import FORM_BYTES_MAX, checked_form, filter_texts
 from recovery.http.views.site import Site
 from recovery.http.views.task import can_retry
 from recovery.model.access.rates import parse_rate
 from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.labels import label
 from recovery.model.messages import Access, Actor, AuthContext, Task
-from recovery.model.states import CANCELLED, RETRYING, TASK_BAD_ENDS, TASK_OPEN
+from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK_OPEN
 from recovery.operations.activity import database_time
 from recovery.queue import Queue, database_runtime
 from recovery.queue.selection import RETRY_BATCH, to_cancel, to_retry
@@ -33,7 +33,7 @@ from recovery.queue.selection import RETRY_BATCH, to_cancel, to_retry
 ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "retry": (*TASK_BAD_ENDS, CANCELLED),
     "close": (*TASK_BAD_ENDS, CANCELLED),
-    "cancel": (None, *TASK_OPEN, RETRYING),
+    "cancel": (None, OPEN, *TASK_OPEN, RETRYING),
 }
 """The states that the filter of each action may name."""
 COUNTED_MAX: Final = 10_000

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from dataclasses import replace
 from typing import Final
 from urllib.parse import parse_qsl
 
@@ -12,8 +11,7 @@ from starlette.requests import Request
 
 from recovery.http.problems import Problem
 from recovery.http.requests import read_body
-from recovery.model.filters import CRITERIA, TaskFilter
-from recovery.model.messages import Access
+from recovery.model.filters import CRITERIA
 
 COOKIE: Final = "recovery"
 FORM_BYTES_MAX: Final = 10_000
@@ -48,10 +46,3 @@ async def checked_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> dic
 def filter_texts(request: Request) -> dict[str, str]:
     """Return the fields of the filter that were filled in."""
     return {name: text for name in CRITERIA if (text := request.query_params.get(name))}
-
-
-def own_filter(wanted: TaskFilter, access: Access) -> TaskFilter | None:
-    """Narrow a filter to what a principal may list. Return None if it asks for the tasks of another."""
-    if access.operates:
-        return wanted
-    return replace(wanted, sender=access.name) if wanted.sender in (None, access.name) else None

@@ -9,9 +9,10 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from recovery.http.problems import NOT_FOUND, Problem
+from recovery.http.service import own_filter
 from recovery.http.views.bulk import ACTION_STATES
 from recovery.http.views.chart import Charts
-from recovery.http.views.forms import checked_form, filter_texts, own_filter
+from recovery.http.views.forms import checked_form, filter_texts
 from recovery.http.views.site import Site, redirect
 from recovery.http.views.texts import list_of
 from recovery.model.fields import TIME

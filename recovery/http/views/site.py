@@ -17,7 +17,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from recovery.http.service import Service, may_answer
+from recovery.http.service import Service, may_answer, visible_part
 from recovery.http.views import texts
 from recovery.http.views.forms import form_token
 from recovery.model.fields import shortened
@@ -33,7 +33,6 @@ from recovery.operations.step_status import step_lines
 
 R = TypeVar("R")
 STATIC: Final = Path(__file__).parents[1] / "static"
-PROGRESS_MAX: Final = 50
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
     "img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
@@ -103,8 +102,7 @@ class Site:
 
     async def details(self, tasks: Sequence[Task], access: Access) -> dict[str, Any]:
         """Return what stands beside listed tasks, as far as it may be seen: their requests and their progress."""
-        running = list({task.task_id: task for task in tasks if task.state == RUNNING}.values())[:PROGRESS_MAX]
-        logs = {task.task_id: await self.service.logs(task, access) for task in running}
+        logs = {task.task_id: visible_part(task, access) for task in tasks if task.state == RUNNING}
         return {"requests": await self.service.requests_of(tasks, access), "logs": logs}
 
     async def read(self, operation: Callable[..., R], *arguments: Any) -> R:

@@ -19,7 +19,6 @@ from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import Access, Task
 from recovery.model.states import ASKED, DEAD, DONE, HOP_LIMIT, TASK_ENDED, TASK_OPEN
 from recovery.model.validation import checked_comment
-from recovery.operations.activity import claim_times
 from recovery.queue.settling import warnings_of_result
 
 CHAIN_MAX: Final = 1_000
@@ -32,7 +31,6 @@ async def show(site: Site, request: Request, access: Access) -> Response:
     task = story.task
     stored = await service.call(service.queue.tasks, root=task.root or task.task_id, newest=False, limit=CHAIN_MAX)
     chain = [part for member in stored if (part := visible_part(member, access))] or [task]
-    claimed_at = await site.read(claim_times, [member.task_id for member in chain])
     is_own = access.operates or task.sender == access.name
     is_spent = story.cost is not None and story.cost.is_spent
     # An answer leads to the page of its question, where a second tap must not meet another one.
@@ -43,7 +41,7 @@ async def show(site: Site, request: Request, access: Access) -> Response:
         "is_spent": is_spent,
         "log": await service.logs(task, access),
         "questions": [member for member in candidates if member.state == ASKED and member.payload is not None],
-        "tree": tree_of(chain, claimed_at, story.as_of),
+        "tree": tree_of(chain, story.as_of),
         "result_warnings": await service.call(warnings_of_result, service.queue, story) if access.operates else (),
         "is_cut": len(chain) == CHAIN_MAX,
         "can": {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -34,7 +34,7 @@ class Tree:
     cost: str
 
 
-def tree_of(chain: Sequence[Task], claimed_at: Mapping[str, float | None], now: float) -> Tree:
+def tree_of(chain: Sequence[Task], now: float) -> Tree:
     """Lay out one or more tasks of a chain."""
     start = min(task.received_at for task in chain)
     seconds = max(max(task.ended_at or now for task in chain) - start, 0.001)
@@ -47,7 +47,7 @@ def tree_of(chain: Sequence[Task], claimed_at: Mapping[str, float | None], now: 
     stack = [(task, 0) for task in reversed(children[None])]  # A chain can be too deep for recursion.
     while stack:
         task, depth = stack.pop()
-        end, claim = task.ended_at or now, claimed_at.get(task.task_id)
+        end, claim = task.ended_at or now, task.started_at
         work = bar(claim, end) if claim is not None and task.state in (RUNNING, DONE, FAILED) else None
         branches.append(Branch(task, depth, end - task.received_at, cost_of([task]), bar(task.received_at, end), work))
         stack += [(child, depth + (child.retry_of is None)) for child in reversed(children.get(task.task_id, []))]

@@ -37,6 +37,7 @@ class CancellationRepository(Repository):
 
     def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> TaskRow | None:
         """Cancel a task or its latest retry. Return its row as it was before, or None if nothing was cancelled."""
+        task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
         rows = list(self.endings.leases.lock_latest([task_id]).values())
         return next(iter(self.endings.cancel_rows(rows, name, why)), None)
@@ -49,6 +50,7 @@ class CancellationRepository(Repository):
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
         """Cancel a task and all below it. Return how many, or None if none was open: a running one may send more."""
+        task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
         if not (numbers := self._open_below(task_id)):
             return None

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 
 from recovery.errors import NotFound, Unauthorized
 from recovery.model import states
+from recovery.model.encoding import canonical
 from recovery.model.encoding.canonical import retry_id
 from recovery.model.messages import DEFAULT_QUEUES, Actor, AuthContext, Task
 from recovery.model.validation import checked_names, checked_text, is_text_key
@@ -75,6 +76,23 @@ class LookupRepository(Repository):
         if not is_own and principal not in self.settings.operators:
             raise Unauthorized("This principal may not do this. The task's sender and operators may.")
         return principal
+
+    def task_id_of(self, identity: str, by: Actor) -> str:
+        """Return the id of the task that a caller means: by a task id, or else by the id of a message of its own.
+
+        A name in `by` only says who acts. The sender is the principal of an `AuthContext`, or of the settings.
+        """
+        sender = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
+        if sender is None or not is_text_key(identity):
+            return identity
+        inbox, own_id = self.tables.inbox, canonical.task_id(sender, identity)
+        is_named = is_among(inbox.c.task_id, "task_ids", is_one=False)
+        named = sa.select(inbox.c.task_id, inbox.c.sender).where(is_named)
+        rows = self.execute(named, **among_parameter("task_ids", [identity, own_id]))
+        senders = {row.task_id: row.sender for row in rows}
+        is_trusted = not isinstance(by, AuthContext) or sender in self.settings.operators
+        is_task_id = identity in senders and (is_trusted or senders[identity] == sender)
+        return own_id if own_id in senders and not is_task_id else identity
 
     def stored(self, task_id: str) -> StoredTaskRow | None:
         """Return the row of a task, with its message and its result, or None."""

@@ -46,6 +46,19 @@ def _sqlite_values(element: Any, compiler: Any, **options: Any) -> str:
     return f"json_each({compiler.process(element.clauses, **options)})"
 
 
+class byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
+    """The size of a text in bytes."""
+
+    type = sa.Integer()
+    inherit_cache = True
+
+
+@compiles(byte_length)
+def _byte_length(element: Any, compiler: Any, **options: Any) -> str:
+    text = compiler.process(element.clauses, **options)
+    return f"octet_length({text})" if compiler.dialect.name == "postgresql" else f"length(CAST({text} AS BLOB))"
+
+
 class is_any(FunctionElement[bool]):  # noqa: N801 - a SQL function
     """`column IN (subquery)`, in a form that PostgreSQL cannot turn into a join.
 
