@@ -204,7 +204,7 @@ class App:
             names = ", ".join([*TaskOptions.__annotations__, "claim", "steps"])
             remedy = _OPTION_REMEDIES.get(option, f"Its options are {names}.")
             raise Misconfigured(f"@app.task has no option {option}. {remedy}")
-        if function is not None and not callable(function):
+        if function is not None and not callable(function) and not isinstance(function, classmethod):
             raise Misconfigured('Name the queue by its keyword: @app.task(queue="mail")')
         checked_int(max_attempts, "max_attempts", 1, ATTEMPTS_LIMIT, Misconfigured)
         defaults = _message_defaults(priority, expires_in, reply_to)

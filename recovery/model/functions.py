@@ -3,28 +3,23 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from functools import cached_property, update_wrapper
+from functools import cached_property, partial, reduce, update_wrapper
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.durations import Duration
-from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, first_difference, type_name
-from recovery.model.encoding.conversion import Conversion
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
+from recovery.model.encoding.comparison import Loss
+from recovery.model.encoding.values import plain_argument
 from recovery.model.messages import FUNCTION_KEY, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
-from recovery.model.validation import (
-    DURATION_OF,
-    JSON_BYTES_MAX,
-    JSON_DEPTH_MAX,
-    JSON_VALUES_MAX,
-    checked_time,
-    encoded_json,
-    is_text_key,
-)
+from recovery.model.validation import DURATION_OF, checked_time, is_text_key
 
 C = ParamSpec("C")
 """The parameters of a plain call."""
@@ -32,6 +27,7 @@ P = ParamSpec("P")
 """Those of a message: all but the claim, the session and the steps, which come from the worker."""
 R = TypeVar("R")
 Parameter = inspect.Parameter
+logger = logging.getLogger("recovery")
 
 
 class MessageOptions(TypedDict, total=False):
@@ -71,6 +67,12 @@ _SEND_REMEDY: Final = (
     " To send it, write queue.send(function.message(...)) or, in your own transaction, "
     "queue.on(session).send(function.message(...))."
 )
+_DECORATOR_REMEDY: Final = (
+    " If the function's decorator supplies an argument, give that parameter a default, or set the __signature__ of the "
+    "wrapper. For a session, use @app.task(session=True) in place of the decorator."
+)
+_CODE_ATTRIBUTES: Final = ("__code__", "__defaults__", "__kwdefaults__", "__globals__")
+"""By these, `inspect` takes an object for a function, and tells whether it is async."""
 
 
 class TaskFunction(Generic[C, P, R]):
@@ -91,12 +93,19 @@ class TaskFunction(Generic[C, P, R]):
         self.function, self.queue, self.max_attempts = function, queue, max_attempts
         self._filled_count = filled_count
         self._defaults: dict[str, Any] = {"max_attempts": max_attempts, **(defaults or {})}
+        self._warned: set[tuple[str, Loss]] = set()
         own_name = getattr(function, "__name__", "<none>")
         if name is None and own_name.startswith("<"):
             raise Misconfigured('This function has no name of its own. Give it one: app.task(name="export")')
         if isinstance(aliases, str):
             raise Misconfigured("aliases must be a list of names, not a single text.")
         self.name, self.aliases = _checked_name(own_name if name is None else name), tuple(map(_checked_name, aliases))
+        vars(self).setdefault("__name__", self.name)
+        if _is_method(function):
+            raise Misconfigured(
+                f"{self.name} is a method, and a worker has no object to call it on. Make it a function that takes the "
+                "object's id, or a staticmethod, or register the method of one object: app.task(mailer.send)"
+            )
         first = list(signature_of(function).parameters.values())[:filled_count]
         if sum(one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD) for one in first) < filled_count:
             raise Misconfigured(
@@ -128,8 +137,25 @@ class TaskFunction(Generic[C, P, R]):
     if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
 
         def __getattr__(self, name: str) -> Any:
+            """Have the attributes of the function, so that other libraries can treat this as one."""
             hint = _SEND_REMEDY if name in ("delay", "apply_async") else ""
-            raise AttributeError(f"A task function has no attribute {name!r}.{hint}")
+            function = vars(self).get("function")
+            source = _with_code(function) if name in _CODE_ATTRIBUTES else function
+            if hint or function is None or name in ("__deepcopy__", "__setstate__") or not hasattr(source, name):
+                raise AttributeError(f"A task function has no attribute {name!r}.{hint}")
+            return getattr(source, name)
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Be pickled and copied by name, as a function is, if this stands in its place."""
+        name = getattr(self, "__qualname__", "")
+        named = reduce(
+            lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(self.__module__)
+        )
+        return name if named is self else (object.__new__, (type(self),), vars(self))  # type: ignore[comparison-overlap]
+
+    @property
+    def _decorator_hint(self) -> str:
+        return _DECORATOR_REMEDY if hasattr(self.function, "__wrapped__") else ""
 
     @cached_property
     def _signature(self) -> inspect.Signature:
@@ -145,7 +171,10 @@ class TaskFunction(Generic[C, P, R]):
                 kind = evaluated(parameter.annotation, self.function)
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
-                raise Misconfigured(f"The parameter {name} of {self.name}: {error}") from error
+                reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"
+                if not self._decorator_hint or parameter.default is Parameter.empty:
+                    raise Misconfigured(reason) from error
+                readers[name] = _NoReader(reason)
         return readers
 
     def _named(self, kind: object) -> str | None:
@@ -163,6 +192,7 @@ class TaskFunction(Generic[C, P, R]):
                 if f"{name!r}" in str(error)
             ]
             hint = f" For the worker's, make it the first parameter, and declare {asks[0]}=True." if asks else ""
+            hint += self._decorator_hint if str(error).startswith("missing") else ""
             raise InvalidEnvelope(f"{self.name}.message(): {error}.{hint}", field="payload") from None
         payload: dict[str, Any] = {FUNCTION_KEY: self.name}
         for name, value in arguments.items():
@@ -179,23 +209,14 @@ class TaskFunction(Generic[C, P, R]):
         return key in self._signature.parameters and self._signature.parameters[key].kind is not Parameter.VAR_KEYWORD
 
     def _encoded(self, name: str, value: Any, reader: Reader) -> Any:
-        subject = f"The argument {name} of {self.name}"
-        plain = Conversion(name, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
-        if _json_refusal(plain, subject) and (refusal := _json_refusal(plain := reader.dump(value), subject)):
-            raise InvalidEnvelope(str(refusal), field=name, limit=refusal.limit)
-        try:
-            path = first_difference(value, reader.read(plain))
-        except MismatchError:
-            path = ""
-        if path is None:
-            return plain
-        if path:
-            problem = f"would arrive with another {path[1:]}. Send that value by itself"
-        elif reader.annotation is Any:
-            problem = f"is a {type(value).__name__} that JSON would change. Annotate the parameter with its exact type"
-        else:
-            problem = f"must be {type_name(reader.annotation)}, and this {type(value).__name__} does not fit"
-        raise InvalidEnvelope(f"{subject} {problem}.", field=name)
+        if isinstance(reader, _NoReader):
+            raise Misconfigured(reader.reason)
+        plain, losses = plain_argument(value, reader, name, self.name)
+        for path, _, _, loss in losses:
+            if loss is not None and (name, loss) not in self._warned:
+                self._warned.add((name, loss))
+                logger.warning("Warning: In a message for %s, %s%s %s.", self.name, name, path, loss.value)
+        return plain
 
     def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
         """For the worker: return a key of a payload that is no parameter here, but could be one in other code."""
@@ -246,6 +267,34 @@ class MessageMaker(Generic[P]):
         return Message(self._queue, self._payload(args, kwargs), **self._options)
 
 
+class _NoReader(Reader):
+    """For an optional parameter that no message can have. The function's decorator may supply it."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(Any)
+        self.reason = reason
+
+    def read(self, value: Any) -> Any:
+        raise MismatchError("", self.reason)
+
+
+def _is_method(function: Any) -> bool:
+    """Whether a function in a class expects an object that no message has: one with an annotation can be sent."""
+    if isinstance(function, classmethod):
+        return True
+    owner = getattr(function, "__qualname__", "").rpartition(".")[0]
+    first = next(iter(signature_of(function).parameters.values()), None)
+    is_in_class = bool(owner) and not owner.endswith(">")
+    return is_in_class and first is not None and first.name in ("self", "cls") and first.annotation is first.empty
+
+
+def _with_code(function: Any) -> Any:
+    """Return the function that runs when a partial or a callable object is called."""
+    while isinstance(function, partial):
+        function = function.func
+    return function if hasattr(function, "__code__") else type(function).__call__
+
+
 def _check_options(options: Mapping[str, object]) -> None:
     """Catch the habits of other libraries at the line that has them. `send` checks the values."""
     for name, value in options.items():
@@ -260,11 +309,3 @@ def _checked_name(name: object) -> str:
     if not is_text_key(name) or function_of({FUNCTION_KEY: str(name)}) is None:
         raise Misconfigured("The name of a task function is a text of 1 to 128 bytes, all of it printable.")
     return str(name)
-
-
-def _json_refusal(value: Any, subject: str) -> InvalidEnvelope | None:
-    try:
-        encoded_json(value, subject, 64 * JSON_BYTES_MAX)  # `send` knows the real limit.
-    except InvalidEnvelope as refusal:
-        return refusal
-    return None

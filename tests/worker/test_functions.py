@@ -119,7 +119,7 @@ def test_4_20_arguments_arrive_equal(queue, app):
         ({"n": 1, "free": date(2030, 1, 2)}, "Annotate the parameter"),
         ({"n": 1, "free": object()}, "must contain only"),
         ({"n": 1, "order": {"number": 7, "due": "2030-01-02"}}, "must be Order"),
-        ({"n": 1, "order": Order("7", date(2030, 1, 2))}, "another number"),
+        ({"n": 1, "order": Order("7", date(2030, 1, 2))}, r"str at order\.number would arrive as int"),
     ],
 )
 def test_4_20_other_arguments_are_refused_at_once(app, arguments, text):

@@ -155,8 +155,8 @@ def test_4_25_a_handlers_finish_is_not_committed(queue, engine, caplog, commits,
 @only_sqlite
 def test_5_1_a_result_that_cannot_be_stored_names_its_type(queue):
     fill(queue, 1)
-    assert drain(queue, lambda payload: {"tags": {"secret"}}) == {"m-0": "failed"}
-    assert "has the type set" in queue.tasks()[0].reason
+    assert drain(queue, lambda payload: {"tags": [object()]}) == {"m-0": "failed"}
+    assert "has the type object" in queue.tasks()[0].reason
 
 
 @only_postgresql

@@ -6,7 +6,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable
-from dataclasses import fields, is_dataclass
+from datetime import date, datetime
 from functools import lru_cache, reduce
 from operator import or_
 from types import NoneType, SimpleNamespace, UnionType
@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hi
 from recovery.errors import Misconfigured
 from recovery.model.encoding.aliases import has_aliases, with_input_names
 from recovery.model.encoding.canonical import canonical_json
+from recovery.model.encoding.comparison import field_names, first_difference
 
 PROBLEMS_MAX: Final = 10
 _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
@@ -27,11 +28,14 @@ _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
 
 
 class MismatchError(Exception):
-    """A value does not fit its annotation. `fields` may be printed, but `details` can quote the value."""
+    """A value does not fit its annotation. `fields` may be printed, but `details` can quote the value.
 
-    def __init__(self, fields: str, details: str) -> None:
+    `location` has the indexes and keys that lead to the first misfit, and `rule` is pydantic's name for its fault.
+    """
+
+    def __init__(self, fields: str, details: str, location: tuple[int | str, ...] = (), rule: str = "") -> None:
         super().__init__(fields)
-        self.fields, self.details = fields, details
+        self.fields, self.details, self.location, self.rule = fields, details, location, rule
 
 
 class Reader:
@@ -45,8 +49,8 @@ class Reader:
     def read(self, value: Any) -> Any:
         """Return a JSON value as the type. Raises MismatchError."""
         if self._adapter is None:
-            if not _fits(value, self.annotation):
-                raise MismatchError("", f"must be {type_name(self.annotation)}")
+            if (location := _misfit(value, self.annotation)) is not None:
+                raise MismatchError("", f"must be {type_name(self.annotation)}", location)
             return value
         import pydantic
 
@@ -59,7 +63,7 @@ class Reader:
         # Deeper names can be keys of the payload, and messages can quote it.
         names = dict.fromkeys(str(problem["loc"][0]) for problem in problems if problem["loc"])
         details = (f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}".removeprefix(": ") for problem in problems)
-        raise MismatchError(", ".join(names), "; ".join(details))
+        raise MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
 
     def dump(self, value: Any) -> Any:
         """Return the JSON form of what only pydantic can write, such as bytes. Anything else stays as it is."""
@@ -67,6 +71,16 @@ class Reader:
             return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)  # type: ignore[union-attr]
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
             return value
+
+
+def own_form(value: Any) -> Any:
+    """Return the JSON form from which the class of a value reads it back equal. Without one, return the value."""
+    try:
+        reader = _reader_of(type(value))  # type: ignore[arg-type]
+        plain = value if reader is None else reader.dump(value)
+        return plain if reader is not None and first_difference(value, reader.read(plain)) is None else value
+    except Exception:  # noqa: BLE001 - a validator may raise anything, and the caller refuses the value
+        return value
 
 
 def lost_field(model: Any, plain: Any) -> str | None:
@@ -78,12 +92,14 @@ def lost_field(model: Any, plain: Any) -> str | None:
     if (reader := _reader_of(type(model))) is None:  # type: ignore[arg-type]
         return None
     try:
-        path = first_difference(model, reader.read(plain))
+        if (difference := first_difference(model, reader.read(plain))) is None:
+            return None
+        path = difference.path[1:] if difference.path.startswith(".") else ""
     except MismatchError as mismatch:
-        path = next((name for name in _field_names(model) or () if name in mismatch.fields.split(", ")), "")
+        path = next((name for name in field_names(model) or () if name in mismatch.fields.split(", ")), "")
     except Exception:  # noqa: BLE001 - a validator may raise anything, and quote the value
         path = ""
-    return None if path is None else f"its field {path.lstrip('.')}" if path else "its validators and extra fields"
+    return f"its field {path}" if path else "its validators and extra fields"
 
 
 @lru_cache(maxsize=1_024)
@@ -113,28 +129,6 @@ def type_name(annotation: Any) -> str:
     return annotation.__name__ if isinstance(annotation, type) else re.sub(r"[\w.<>]+\.", "", str(annotation))
 
 
-def first_difference(sent: Any, arrived: Any) -> str | None:
-    """Return None if two values are equal, else the fields that lead to a difference, as in `.customer.name`."""
-    if (names := _field_names(sent)) is not None and type(sent) is type(arrived):
-        pairs = [(f".{name}", getattr(sent, name, None), getattr(arrived, name, None)) for name in names]
-        pairs.append(("", getattr(sent, "__pydantic_extra__", None), getattr(arrived, "__pydantic_extra__", None)))
-    elif isinstance(sent, dict) and isinstance(arrived, dict) and sent.keys() == arrived.keys():
-        pairs = [("", item, arrived[key]) for key, item in sent.items()]
-    elif isinstance(sent, list | tuple) and type(sent) is type(arrived) and len(sent) == len(arrived):
-        pairs = [("", *items) for items in zip(sent, arrived, strict=True)]
-    else:
-        return None if sent is arrived or (sent == arrived) is True else ""
-    paths = (name + path for name, *values in pairs if (path := first_difference(*values)) is not None)
-    return next(paths, None)
-
-
-def _field_names(value: Any) -> list[str] | None:
-    if is_dataclass(type(value)):
-        return [member.name for member in fields(value) if member.init or member.compare]
-    declared = getattr(type(value), "model_fields", None)
-    return list(declared) if isinstance(declared, dict) else None
-
-
 def _is_json_type(kind: Any) -> bool:
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if origin is Literal:
@@ -146,16 +140,23 @@ def _is_json_type(kind: Any) -> bool:
     return origin in (Any, object, *_SCALARS)
 
 
-def _fits(value: Any, kind: Any) -> bool:
+def _misfit(value: Any, kind: Any) -> tuple[int | str, ...] | None:
+    """Return the indexes and keys that lead to the first value that does not fit, or None if all do."""
     origin, arguments = get_origin(kind) or kind, get_args(kind)
     if origin is Literal:
-        return value in arguments
+        return None if value in arguments else ()
     if origin in (Union, UnionType):
-        return any(_fits(value, member) for member in arguments)
-    if origin in (list, dict):
-        items = value.values() if isinstance(value, dict) else value
-        return type(value) is origin and (not arguments or all(_fits(item, arguments[-1]) for item in items))
-    return origin in (Any, object) or isinstance(value, _SCALARS[origin])
+        deepest: tuple[int | str, ...] = ()
+        for member in arguments:
+            if (location := _misfit(value, member)) is None:
+                return None
+            deepest = max(deepest, location, key=len)
+        return deepest
+    if origin in (list, dict) and type(value) is origin:
+        items = value.items() if isinstance(value, dict) else enumerate(value)
+        misfits = ((key, *rest) for key, item in items if (rest := _misfit(item, arguments[-1])) is not None)
+        return next(misfits, None) if arguments else None
+    return None if origin in (Any, object) or isinstance(value, _SCALARS.get(origin, ())) else ()
 
 
 def _new_adapter(annotation: Any) -> Any:
@@ -168,8 +169,43 @@ def _new_adapter(annotation: Any) -> Any:
         adapter: Any = pydantic.TypeAdapter(_for_pydantic(annotation))
         _ = adapter.validator.validate_json  # This raises for a field whose type is unknown.
     except (pydantic.PydanticUserError, NameError) as error:
+        if "freezegun" in sys.modules and (adapter := _adapter_with_dates(annotation)) is not None:
+            return adapter
         raise Misconfigured(f"JSON cannot become {name}. Use a pydantic model, a dataclass or an id.") from error
     return adapter
+
+
+def _adapter_with_dates(annotation: Any) -> Any:
+    """Return an adapter for a type whose dates pydantic does not recognise, or None if that is not the trouble.
+
+    freezegun replaces the classes in the module datetime. pydantic then knows either those or the real ones, and an
+    annotation may have the others. It takes them for arbitrary types, whose schemas are replaced here.
+    """
+    import pydantic
+    from pydantic_core import SchemaSerializer, SchemaValidator
+
+    replaced = []
+
+    def with_dates(schema: Any) -> Any:
+        if type(schema) is not dict:
+            return list(map(with_dates, schema)) if type(schema) is list else schema
+        if schema.get("type") == "is-instance" and issubclass(schema["cls"], date):
+            replaced.append(schema)
+            return {"type": "datetime" if issubclass(schema["cls"], datetime) else "date"}
+        return {key: with_dates(member) for key, member in schema.items()}
+
+    try:  # By itself, a dataclass takes no config. In a list, it does.
+        listed: Any = list[_for_pydantic(annotation)]  # type: ignore[misc]
+        schema = with_dates(pydantic.TypeAdapter(listed, config={"arbitrary_types_allowed": True}).core_schema)
+    except (pydantic.PydanticUserError, NameError):
+        return None
+    if not replaced:
+        return None
+    has_definitions = schema["type"] == "definitions"
+    schema = schema | {"schema": schema["schema"]["items_schema"]} if has_definitions else schema["items_schema"]
+    return SimpleNamespace(
+        validate_json=SchemaValidator(schema).validate_json, dump_python=SchemaSerializer(schema).to_python
+    )
 
 
 def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import sys
+from collections.abc import Iterator, Mapping, MappingView, Sequence
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -12,7 +15,8 @@ from typing import Any
 from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.annotations import lost_field
+from recovery.model.encoding.annotations import lost_field, own_form
+from recovery.model.encoding.comparison import field_names
 from recovery.model.messages import Envelope, Message
 
 
@@ -55,16 +59,51 @@ class Conversion:
         if levels < 0 or self._values_left < 0:
             return value
         if hasattr(type(value), "__pydantic_serializer__"):
+            if "sqlmodel" in sys.modules:
+                self._load_rows(value, set())
             return self._dumped(value)
         if is_model(value):
+            self._load_row(value)
             value, in_dataclass = {member.name: getattr(value, member.name, None) for member in fields(value)}, True
         elif in_dataclass:
-            value = _json_form(value)
+            value = self._form(value)
         if type(value) is dict:
             return {key: self.plain(item, levels - 1, in_dataclass=in_dataclass) for key, item in value.items()}
         if type(value) is list:
             return [self.plain(item, levels - 1, in_dataclass=in_dataclass) for item in value]
         return value
+
+    def _form(self, value: Any) -> Any:
+        return _json_form(value)
+
+    def _load_rows(self, value: Any, seen: set[int]) -> None:
+        """Load the rows in a model: pydantic leaves out a field that a commit has expired."""
+        if id(value) in seen:
+            return
+        if (names := field_names(value)) is not None:
+            self._load_row(value)
+            members = [getattr(value, "__dict__", {}).get(name) for name in names]
+        elif isinstance(value, dict | list | tuple):
+            members = list(value.values() if isinstance(value, dict) else value)
+        else:
+            return
+        seen.add(id(value))
+        for member in members:
+            self._load_rows(member, seen)
+
+    def _load_row(self, model: Any) -> None:
+        """Load the expired fields of a model, if it is a row of SQLAlchemy."""
+        if not (expired := getattr(getattr(model, "_sa_instance_state", None), "expired_attributes", None)):
+            return
+        try:
+            for name in expired & set(field_names(model) or ()):
+                getattr(model, name)
+        except Exception as error:
+            raise InvalidEnvelope(
+                f"{self._field} has a row of {type(model).__name__} whose fields have expired, as after a commit, and "
+                "cannot be loaded. Call session.refresh(row) while the session is open, or use its id.",
+                field=self._field,
+            ) from error
 
     def _dumped(self, model: Any) -> Any:
         """Return what the model's own validation takes back. pydantic's errors and warnings would quote values."""
@@ -75,6 +114,40 @@ class Conversion:
         except Exception as error:  # noqa: BLE001 - a serializer may raise anything
             problem = f"{type(model).__name__} that cannot become JSON ({type(error).__name__})"
         raise InvalidEnvelope(f"{self._field} has a {problem}. Its model_dump_json() shows why.", field=self._field)
+
+
+class LooseConversion(Conversion):
+    """Also replaces what only an annotation could restore: other collections, keys that are no text, and subclasses."""
+
+    def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:
+        return super().plain(value, levels, in_dataclass=in_dataclass)
+
+    def _form(self, value: Any) -> Any:
+        value = _json_form(value)
+        if value is None or isinstance(value, bool | Iterator | Envelope | Message):
+            return value
+        for kind, exact in ((str, str.__str__), (int, int.__int__), (float, float.__float__)):
+            if isinstance(value, kind):
+                return exact(value)  # type: ignore[arg-type]
+        if isinstance(value, bytes | bytearray | memoryview):
+            return self._text(bytes(value))
+        if isinstance(value, Mapping):
+            renamed = {self._key(key): item for key, item in value.items()}
+            return renamed if len(renamed) == len(value) else value
+        return list(value) if isinstance(value, Sequence | MappingView) else own_form(value)  # type: ignore[arg-type]
+
+    def _key(self, key: Any) -> Any:
+        plain = self._form(key)
+        return json.dumps(plain) if isinstance(plain, int | float) else plain if isinstance(plain, str) else key
+
+    def _text(self, data: bytes) -> str:
+        with suppress(UnicodeDecodeError):
+            return data.decode()
+        raise InvalidEnvelope(
+            f"{self._field} has bytes that are not text in UTF-8. Annotate binary data as pydantic.Base64Bytes, or "
+            "store it elsewhere and give its name.",
+            field=self._field,
+        )
 
 
 def _json_form(value: Any) -> Any:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from recovery.errors import InvalidEnvelope
+from recovery.model.encoding.values import plain_result
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import Claim
 from recovery.model.validation import encoded_json
@@ -30,6 +32,13 @@ def checked_checkpoint(claim: Claim, data: Any) -> str:
 def checked_finish(claim: Claim, result: Any, bytes_max: int) -> tuple[Claim, str]:
     """Check the arguments of `finish`, and encode the result."""
     return checked_claim(claim), encoded_json(result, "result", bytes_max)
+
+
+def encoded_result(result: Any, function: Callable[..., Any] | None, bytes_max: int) -> str:
+    """Encode what a handler or a task function has returned (clause 5.11)."""
+    with suppress(InvalidEnvelope):  # Most results are JSON as they are.
+        return encoded_json(result, "result", bytes_max)
+    return encoded_json(plain_result(result, function), "result", bytes_max)
 
 
 def checked_claim(claim: object) -> Claim:

@@ -1,0 +1,92 @@
+"""The arguments and the results of functions as JSON values (clauses 4.20 and 5.11).
+
+Both have the form of a field of a dataclass, or else the one that their annotation writes. An argument must arrive
+equal. A result need not, because no annotation reads it. An error names types and places, and never a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from types import UnionType
+from typing import Any, Union, get_args, get_origin
+
+from recovery.compat.signatures import signature_of
+from recovery.errors import InvalidEnvelope
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, type_name
+from recovery.model.encoding.comparison import Change, changes, first_difference, located
+from recovery.model.encoding.conversion import Conversion, LooseConversion
+from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json
+
+
+def plain_argument(value: Any, reader: Reader, name: str, function_name: str) -> tuple[Any, list[Change]]:
+    """Return an argument as a JSON value, and what it loses though it arrives equal. Raises InvalidEnvelope."""
+    subject = f"The argument {name} of {function_name}"
+    plain = _in_form_of_field(value, name)
+    if (refusal := _json_refusal(plain, subject)) and _json_refusal(plain := reader.dump(value), subject):
+        raise _without_json_form(value, name, subject, refusal)
+    try:
+        changed = list(changes(value, reader.read(plain)))
+    except MismatchError as mismatch:
+        problem = _mismatch_problem(value, reader.annotation, name, mismatch)
+    else:
+        if (difference := next((change for change in changed if change.loss is None), None)) is None:
+            return plain, changed
+        problem = _difference_problem(difference, reader.annotation, name)
+    raise InvalidEnvelope(f"{subject} {problem}.", field=name)
+
+
+def plain_result(value: Any, function: Callable[..., Any] | None) -> Any:
+    """Return what a function has returned as a JSON value. What has no such form stays for the check to refuse."""
+    plain = _in_form_of_field(value, "result")
+    if _json_refusal(plain, "result") is None:
+        return plain
+    if function is not None and not isinstance(value, Iterator):  # pydantic would run a generator.
+        with suppress(Exception):  # The annotation need not be known or true, and its validators may raise anything.
+            reader = Reader(evaluated(signature_of(function).return_annotation, function))
+            plain = reader.dump(value)
+            if _json_refusal(plain, "result") is None and first_difference(value, reader.read(plain)) is None:
+                return plain
+    return LooseConversion("result", JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX)
+
+
+def _in_form_of_field(value: Any, field: str) -> Any:
+    return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
+
+
+def _json_refusal(value: Any, subject: str) -> InvalidEnvelope | None:
+    try:
+        encoded_json(value, subject, 64 * JSON_BYTES_MAX)  # Whoever stores it knows the real limit.
+    except InvalidEnvelope as refusal:
+        return refusal
+    return None
+
+
+def _without_json_form(value: Any, name: str, subject: str, first: InvalidEnvelope) -> InvalidEnvelope:
+    """Name what no annotation could write. If there is nothing of that kind, the annotation is what is missing."""
+    try:
+        refusal = _json_refusal(LooseConversion(subject, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX), subject)
+    except InvalidEnvelope as error:
+        refusal = error
+    if refusal is None:
+        return InvalidEnvelope(f"{first} Annotate the parameter with its exact type, or convert the value.", field=name)
+    return InvalidEnvelope(str(refusal), field=name, limit=refusal.limit)
+
+
+def _mismatch_problem(value: Any, annotation: Any, name: str, mismatch: MismatchError) -> str:
+    path, member = located(value, mismatch.location)
+    place = f"the {type(member).__name__} at {name}{path}" if path else f"this {type(value).__name__}"
+    rule = f" ({mismatch.rule})" if mismatch.rule else ""
+    return f"must be {type_name(annotation)}, and {place} does not fit{rule}"
+
+
+def _difference_problem(change: Change, annotation: Any, name: str) -> str:
+    sent, arrived = type(change.sent).__name__, type(change.arrived).__name__
+    kinds = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
+    if not change.path and sent != arrived and type(change.arrived) in [get_origin(kind) or kind for kind in kinds]:
+        return f"must be {type_name(annotation)}, not {sent}"
+    place = f"the {sent} at {name}{change.path}" if change.path else f"this {sent}"
+    if sent == arrived:
+        return f"would not arrive equal: {place} would change. Send that value by itself, in a form that JSON keeps"
+    remedy = "Annotate the parameter with its exact type, or convert the value"
+    return f"would not arrive equal: {place} would arrive as {arrived}. {remedy}"
