@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -17,6 +16,7 @@ from typing import IO
 import sqlalchemy as sa
 
 from recovery import Misconfigured, Queue
+from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 
 from . import handlers
 from .databases import LEASE_SECONDS, Tables, store, unique_name
@@ -115,11 +115,11 @@ def recovery_work(tables: Tables, plan: Plan, workers_url: str | None = None) ->
     }
     arguments = [f"{name}={value}" for name, value in (*options.items(), *(("--queue", name) for name in plan.queues))]
     packages = Path(handlers.__file__).parents[handlers.__name__.count(".")]
-    environment = os.environ | {"RECOVERY_URL": workers_url or tables.workers_url}
+    environment = child_environment(RECOVERY_URL=workers_url or tables.workers_url)
     with tables.queue() as queue, tables.connect() as connection, tempfile.TemporaryFile("a+b") as log:
         earlier = {worker.owner for worker in queue.workers()}
         process = subprocess.Popen(
-            [sys.executable, "-m", "recovery", "work", *arguments],
+            [*RECOVERY, "work", *arguments],
             cwd=packages,  # The command finds handlers in its folder.
             env=environment,
             stdin=subprocess.DEVNULL,

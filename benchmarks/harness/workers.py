@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import multiprocessing
+import os
 import signal
 import time
 from collections import Counter
@@ -11,11 +12,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cache
+from multiprocessing import forkserver
 from statistics import mean
 from threading import BrokenBarrierError
 from typing import Any, TypeVar
 
 from recovery import Busy, Fenced, Queue
+from recovery.cli.commands.evaluation.children import child_environment
 
 from . import server
 from .databases import Tables, store, unique_name
@@ -89,10 +92,23 @@ class Loops:
 def loops(tables: Tables, plan: Plan, workers_url: str | None = None) -> Iterator[Loops]:
     """Processes that keep their connections from one run to the next."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload([__name__])
+    _start_fork_server()
     shared = (context.Barrier(plan.processes), replace(tables, url=workers_url or tables.workers_url), plan)
     with tables.queue() as queue, ProcessPoolExecutor(plan.processes, context, _remember, shared) as pool:
         yield Loops(tables, plan, queue, pool)
+
+
+def _start_fork_server() -> None:
+    """`multiprocessing` takes no environment for it, so ours is changed while it starts."""
+    forkserver.set_forkserver_preload([__name__])
+    before = dict(os.environ)
+    os.environ.update(child_environment())
+    try:
+        forkserver.ensure_running()
+    finally:
+        for name in os.environ.keys() - before.keys():
+            del os.environ[name]
+        os.environ.update(before)
 
 
 _shared: Any = None

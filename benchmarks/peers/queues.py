@@ -124,8 +124,8 @@ def _python(peer: Peer) -> str:
     wanted = " ".join([str(Path(base).resolve()), *peer.packages])
     if not installed.exists() or installed.read_text() != wanted:
         say(f"Installing {' '.join(peer.packages)}")
-        create = [str(base), "-m", "venv", "--clear", str(folder)]
-        for command in (create, [python, "-m", "pip", "install", *peer.packages]):
+        create = [str(base), "-P", "-m", "venv", "--clear", str(folder)]
+        for command in (create, [python, "-P", "-m", "pip", "install", *peer.packages]):
             subprocess.run(command, env=os.environ | {"PYTHONPATH": ""}, capture_output=True, text=True, check=True)
         installed.write_text(wanted)
     return python

@@ -6,9 +6,7 @@ databases also have 100 waiting tasks and 20 recent failures. They take turns, a
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -16,6 +14,7 @@ from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 
 from recovery import Misconfigured, open_engine
+from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 
 from ..harness.databases import DAY_SECONDS, Database, Tables, store
 from ..harness.measure import Point, Sizes, percentile_ms, say
@@ -78,10 +77,10 @@ def _views(tables: Tables) -> Iterator[dict[str, Callable[[], bytes]]]:
     """Start the service, and yield a function for each thing that is measured."""
     with tables.queue() as queue:
         cookie = {"Cookie": f"recovery={queue.create_token('operator', operates=True)}"}
-    port, environment = free_port(), os.environ | {"RECOVERY_URL": tables.url}
+    port, environment = free_port(), child_environment(RECOVERY_URL=tables.url)
 
     def command(*arguments: str) -> list[str]:
-        return [sys.executable, "-m", "recovery", *arguments, "--table-prefix", tables.prefix]
+        return [*RECOVERY, *arguments, "--table-prefix", tables.prefix]
 
     def page() -> bytes:
         while service.poll() is None:

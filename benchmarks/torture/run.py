@@ -6,7 +6,6 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from ctypes import c_bool
@@ -18,6 +17,7 @@ from multiprocessing.sharedctypes import RawValue
 from pathlib import Path
 
 from recovery import RecoveryError, WrongState
+from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 from recovery.testing import History, Place, Verdict, Violation, check, in_folder, read_histories
 from recovery.testing.recording import RecordedQueue
 
@@ -92,8 +92,8 @@ def _failed_processes(folder: Path) -> Iterator[Violation]:
 
 
 def _print_status(tables: Tables) -> None:
-    command = [sys.executable, "-m", "recovery", "status", "--table-prefix", tables.prefix]
-    subprocess.run(command, env=os.environ | {"RECOVERY_URL": tables.url}, capture_output=True, check=False)
+    command = [*RECOVERY, "status", "--table-prefix", tables.prefix]
+    subprocess.run(command, env=child_environment(RECOVERY_URL=tables.url), capture_output=True, check=False)
 
 
 @dataclass

@@ -65,6 +65,11 @@ def test_a_message_goes_its_whole_way(installed, source, empty_url, tmp_path):
     assert WORKERS_ROW.search(recovery(*CONTENTION, "--url", empty_url))
 
 
+def test_the_wheel_runs_in_the_folder_of_the_checkout(installed, empty_url):
+    """That is where `pip install .` leaves a newcomer."""
+    assert WORKERS_ROW.search(run(installed(wheel), *CONTENTION, "--url", empty_url, cwd=ROOT))
+
+
 def readme_uses(folder):
     """Save the example of the README, and return the commands of its three first uses."""
     _, (_, example), *uses = BLOCK.findall((ROOT / "README.md").read_text())

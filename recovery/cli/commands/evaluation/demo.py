@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from contextlib import ExitStack
@@ -15,6 +13,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from recovery import AuthContext, Claim, Envelope, Fenced, Queue, Receipt, Receiver, Unavailable, migrate, open_engine
+from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 from recovery.cli.output.terminal import LABEL_CELLS, print_error, wrapped
 from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.storage.schema import tables
@@ -131,19 +130,11 @@ def step(number: int, text: str, as_expected: object) -> None:
 
 def start_worker(owner: str, queue: Queue, url: str) -> subprocess.Popen[bytes]:
     """Start `recovery work` with the handler below."""
-    command = [
-        sys.executable,
-        "-m",
-        "recovery",
-        "work",
-        "--handler",
-        "recovery.cli.commands.evaluation.demo:add",
-        "--drain",
-    ]
+    command = [*RECOVERY, "work", "--handler", "recovery.cli.commands.evaluation.demo:add", "--drain"]
     command += ["--owner", owner, "--lease-seconds", "1", "--table-prefix", queue.settings.table_prefix]
     command += ["--queue", str(queue.settings.principal)]
     # The URL may have a password, and every user of the machine can see the arguments of a process.
-    return subprocess.Popen(command, env={**os.environ, "RECOVERY_URL": url}, stdout=subprocess.DEVNULL)
+    return subprocess.Popen(command, env=child_environment(RECOVERY_URL=url), stdout=subprocess.DEVNULL)
 
 
 def claim_of(worker: subprocess.Popen[bytes], queue: Queue, task_id: str) -> Claim:
