@@ -105,17 +105,23 @@ BENCH := contention end-to-end callers growth --sqlite --embedded --out bench-re
 bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--help: measure something else)
 	$(BIN)/recovery bench $(BENCH)
 
-bench-peers: setup ## measure other queues beside this one
-	$(BIN)/recovery bench peers sending latency --sqlite --embedded --rounds 3 --out bench-report
+# ONLY chooses the rows of the scenario peers. Empty, it means all of them.
+ONLY := one-slot,ten-slots,coroutines,waits,pgqueuer,bullmq,oban,huey
+COMPARED = --sqlite --embedded --rounds $(or $(ROUNDS),7) --out $(or $(OUT),bench-report)
 
-bench-claims: setup ## measure claims in difficult shapes and beside plain SQL, in about five minutes (OUT=bench-report)
-	$(BIN)/recovery bench contention floor round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
+bench-peers: setup ## compare with other queues and plain SQL, in about ten minutes (ROUNDS=7, OUT=bench-report)
+	$(BIN)/recovery bench peers --tasks 1000 $(if $(ONLY),--only $(ONLY)) $(COMPARED)
+	$(BIN)/recovery bench sending --tasks 1000 --only recovery,pgqueuer $(COMPARED)
+	$(BIN)/recovery bench floor --tasks 500 $(COMPARED)
+
+bench-claims: setup ## measure claims in difficult shapes, in about five minutes (OUT=bench-report)
+	$(BIN)/recovery bench contention round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
 
 baselines: setup ## measure all published figures again, also in Docker, in about two hours
-	$(MAKE) bench-claims OUT=benchmarks/baselines
+	$(MAKE) bench-peers bench-claims ONLY= OUT=benchmarks/baselines
 	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench peers cost strategies --sqlite --embedded --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench sending latency --sqlite --embedded --only recovery,pgqueuer --rounds 5 --out benchmarks/baselines
+	$(BIN)/recovery bench cost strategies --sqlite --embedded --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench latency --sqlite --embedded --only recovery,pgqueuer --rounds 5 --out benchmarks/baselines
 	$(BIN)/recovery bench waiting steady --sqlite --embedded --out benchmarks/baselines
 	$(BIN)/recovery bench fan-out calls --sqlite --embedded --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench footprint memory status --sqlite --embedded --rows 1000000 --out benchmarks/baselines

@@ -8,6 +8,7 @@ import json
 import signal
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -117,7 +118,7 @@ def parser(prog: str) -> argparse.ArgumentParser:
     steady = made.add_argument_group("steady")
     steady.add_argument("--minutes", type=_minutes, help="how long it runs (20)")
     steady.add_argument("--rate", type=_number, metavar="TASKS", help="tasks per second (a third of the peak)")
-    compared = made.add_argument_group("comparisons", "Other queues are installed from the package index on first use.")
+    compared = made.add_argument_group("comparisons", "Other queues are installed on first use.")
     compared.add_argument("--only", type=_row_keys, default=(), metavar="ROW,…", help=f"some of: {', '.join(ROW_KEYS)}")
     compared.add_argument("--earlier", metavar="RELEASE", help="also measure this git revision or folder of recovery")
     made.add_argument("--out", type=Path, metavar="FOLDER", help="write reports here: Markdown, JSON and pictures")
@@ -181,13 +182,13 @@ def run(options: argparse.Namespace) -> None:
     with contextlib.ExitStack() as stack:
         earlier = stack.enter_context(earlier_release(options.earlier)) if options.earlier else None
         chosen = open_databases(options, stack)
-        conditions = report.conditions(chosen)
+        conditions = report.conditions(chosen, options.rounds)
         for name in ("shapes" if name == "contention" and options.shape else name for name in names):
             scenario, sizes = scenario_module(name), chosen_sizes(name, options, earlier)
             points: list[Point] = []
-            for _ in range(options.rounds):
+            for number in range(options.rounds):
                 for database in chosen:
-                    points += scenario.run(database, sizes)
+                    points += scenario.run(database, replace(sizes, round=number))
             if not points and options.only:
                 raise Misconfigured(f"--only leaves no row of {name} on these databases. Add `recovery` to it.")
             if not points:

@@ -52,6 +52,8 @@ class Sizes:
     shapes: tuple[str, ...] = ()
     minutes: float = 20.0
     rate: int | None = None
+    round: int = 0
+    """Which of the `--rounds` this is."""
 
 
 def say(text: str) -> None:

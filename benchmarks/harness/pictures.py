@@ -76,8 +76,8 @@ def draw(name: str, points: list[Point], file: Path) -> None:
     """Draw the picture of a scenario."""
     if name == "contention":
         points = [point | {"panel": _contention_panel(point)} for point in points]
-    elif name == "peers":  # Only the workers that may take equally many tasks at once, if any were measured.
-        equal = [point | {"panel": f"up to {point['at_once']} at once"} for point in points if "at_once" in point]
+    elif name == "peers":  # Only the workers that are compared, if any were measured.
+        equal = [point | {"panel": _peers_panel(point)} for point in points if "slots" in point]
         points = equal or [point | {"panel": "one process"} for point in points]
     with rc_context(STYLE):
         figure = Figure(layout="constrained")
@@ -98,6 +98,17 @@ def _contention_panel(point: Point) -> str:
     if point.get("worker", "loop") != "loop":
         return f"{point['worker']} --slots {point['batch']}"
     return "Loop, one task at a time" if point["batch"] == 1 else f"Loop, batches of {point['batch']}"
+
+
+def _peers_panel(point: Point) -> str:
+    slots = "one slot" if point["slots"] == 1 else f"{point['slots']} slots"
+    return slots + (f", handlers wait {point['handler_ms']} ms" if point["handler_ms"] else "")
+
+
+def _bar_text(point: Point, column: str) -> str:
+    notes = [f"{point['most_handlers_at_once']:,.0f} at once"] if "most_handlers_at_once" in point else []
+    notes += [f"recovery {point['ratio']:.2f}x"] if column != "ratio" and "ratio" in point else []
+    return cell(point[column]) + (f"  ({'; '.join(notes)})" if notes else "")
 
 
 def _values(points: list[Point], column: str) -> list[Any]:
@@ -167,16 +178,17 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
         panels.setdefault(title.format_map(point), []).append(point)
     heights = [len(own) for own in panels.values()]
     figure.set_size_inches(8, 0.28 * sum(heights) + 0.5 * len(heights))
-    subplots = figure.subplots(len(heights), squeeze=False, sharex=True, height_ratios=heights)[:, 0]
+    same_scale = column != BARS["peers"][0]  # One slot would vanish beside 500.
+    subplots = figure.subplots(len(heights), squeeze=False, sharex=same_scale, height_ratios=heights)[:, 0]
     for axes, (heading, own) in zip(subplots, panels.items(), strict=True):
         ranked = own[::-1] if column == "ratio" else sorted(own, key=lambda point: point[column])
         values = [point[column] for point in ranked]
         colours = [OURS if _is_ours(point) else OTHERS for point in ranked]
         bars = axes.barh([label.format_map(point) for point in ranked], values, color=colours)
-        axes.bar_label(bars, [cell(round(value, 2)) for value in values], padding=3)
+        axes.bar_label(bars, [_bar_text(point, column) for point in ranked], padding=3)
         if column == "ratio":
             axes.axvline(1, color=OTHERS, linestyle=":", zorder=0)
-        axes.margins(x=0.12)
+        axes.margins(x=0.12 if same_scale else 0.6)
         axes.xaxis.set_visible(False)
         axes.spines.bottom.set_visible(False)
         axes.set_title(heading, fontsize=10, loc="left")

@@ -113,11 +113,12 @@ def _has(points: Sequence[Point], column: str, kind: type) -> bool:
     return any(isinstance(point.get(column), kind) for point in points)
 
 
-def conditions(databases: Sequence[Database]) -> str:
+def conditions(databases: Sequence[Database], rounds: int = 1) -> str:
     """The date, the versions and the machine. Nothing that names a host or a person."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
     facts = [
         f"{datetime.now(UTC):%Y-%m-%d}",
+        *([f"medians of {rounds} rounds"] if rounds > 1 else []),
         f"recovery {recovery.__version__}",
         f"Python {platform.python_version()}",
         f"{cores} cores ({platform.machine()})",

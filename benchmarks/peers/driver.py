@@ -1,7 +1,8 @@
 """Measures one queue in its own environment: `python -m driver ADAPTER ACTION OPTIONS` prints JSON lines.
 
 An adapter is a module beside this one with a function for each action. `enqueue`, `process` and `requests` return
-seconds, the others yield results. The URL is in the environment, because other users can read a process's arguments.
+seconds, the others yield results. If its handlers wait, `process` returns a pair: the seconds, and how many handlers
+ran at once. The URL is in the environment, because other users can read a process's arguments.
 """
 
 import asyncio
@@ -13,8 +14,9 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 from typing import Self
@@ -66,22 +68,47 @@ async def in_coroutines(call: Callable[[int], Awaitable[object]], tasks: int, ca
 class Progress:
     """Counts the tasks that ran. Its clock starts with the first, so that the start of the workers does not count."""
 
-    def __init__(self, tasks: int) -> None:
+    def __init__(self, tasks: int, handler_ms: int = 0) -> None:
         self.tasks = tasks
-        self.ran = 0
+        self.handler_seconds = handler_ms / 1000
+        self.ran = self.running = self.most_running = 0
         self.started = 0.0
         self._lock = threading.Lock()
 
     def count(self) -> None:
         """Count one task."""
         with self._lock:
-            self.started = self.started or time.perf_counter()
+            self.started = self.started or time.monotonic()
             self.ran += 1
 
-    def wait(self, count_open: Callable[[], int]) -> float:
-        """Wait until every task ran and the database has none left, and return the seconds."""
-        wait_until(lambda: self.ran >= self.tasks and not count_open())
-        return time.perf_counter() - self.started
+    def handle(self) -> None:
+        """Be a plain handler: count the task, and wait if handlers do."""
+        self.count()
+        if self.handler_seconds:
+            with self._running():
+                time.sleep(self.handler_seconds)
+
+    async def handle_async(self) -> None:
+        """The same as a coroutine."""
+        self.count()
+        if self.handler_seconds:
+            with self._running():
+                await asyncio.sleep(self.handler_seconds)
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        with self._lock:
+            self.running += 1
+            self.most_running = max(self.most_running, self.running)
+        yield
+        with self._lock:
+            self.running -= 1
+
+    def wait(self, count_open: Callable[[], int]) -> float | tuple[float, int]:
+        """Wait until every task ran and the database has none left, and return what `process` does."""
+        wait_until(lambda: self.ran >= self.tasks and not self.running and not count_open())
+        seconds = time.monotonic() - self.started
+        return (seconds, self.most_running) if self.handler_seconds else seconds
 
 
 def counter(url: str, statement: str) -> Callable[[], int]:
@@ -157,7 +184,9 @@ def main(adapter: str, action: str, options_json: str = "{}") -> None:
     if action == "enqueue":
         results = [{"callers": options["callers"], "tasks_enqueued_per_second": options["tasks"] / results}]
     elif action == "process":
-        results = [{"tasks": options["tasks"], "tasks_processed_per_second": options["tasks"] / results}]
+        seconds, most = results if options.get("handler_ms") else (results, None)
+        counted = {} if most is None else {"most_handlers_at_once": float(most)}
+        results = [{"tasks": options["tasks"], "tasks_processed_per_second": options["tasks"] / seconds, **counted}]
     elif action == "requests":
         results = [{"requests": options["tasks"], "requests_per_second": options["tasks"] / results}]
     for result in results:

@@ -6,13 +6,14 @@ import os
 import time
 from typing import Any
 
-from driver import mark  # type: ignore[import-not-found]
+from driver import Progress, mark  # type: ignore[import-not-found]
 
 import recovery
 
 TASKS = int(os.environ["BENCH_TASKS"])
 _numbers = itertools.count(1)
 _waiting = 0
+_progress = Progress(TASKS, int(os.environ["BENCH_HANDLER_MS"]))
 
 
 def function(_payload: Any) -> None:
@@ -24,6 +25,14 @@ def function(_payload: Any) -> None:
 async def coroutine(payload: Any) -> None:
     """The same as a coroutine."""
     function(payload)
+
+
+async def delayed(_payload: Any) -> None:
+    """Wait like the other queues' handlers. At the end, mark the time of the first task and how many ran at once."""
+    await _progress.handle_async()
+    if _progress.ran == TASKS and not _progress.running:
+        mark(_progress.started)
+        mark(_progress.most_running)
 
 
 async def timed(payload: Any) -> None:

@@ -4,12 +4,12 @@ from driver import Progress, in_threads
 from huey import SqliteHuey
 
 
-def prepared(url, tasks):
-    huey, progress = SqliteHuey(filename=url.removeprefix("sqlite:///")), Progress(tasks)
+def prepared(url, tasks, handler_ms=0):
+    huey, progress = SqliteHuey(filename=url.removeprefix("sqlite:///")), Progress(tasks, handler_ms)
 
     @huey.task()
     def task(number):
-        progress.count()
+        progress.handle()
 
     return huey, task, progress
 
@@ -19,12 +19,12 @@ def enqueue(url, tasks, callers):
     return in_threads(task, tasks, callers)
 
 
-def process(url, tasks, threads):
-    return min(process_with(url, tasks, count) for count in threads)
+def process(url, tasks, threads, handler_ms):
+    return min(process_with(url, tasks, count, handler_ms) for count in threads)
 
 
-def process_with(url, tasks, threads):
-    huey, task, progress = prepared(url, tasks)
+def process_with(url, tasks, threads, handler_ms):
+    huey, task, progress = prepared(url, tasks, handler_ms)
     for number in range(tasks):
         task(number)
     consumer = huey.create_consumer(workers=threads, periodic=False, initial_delay=0.005, max_delay=0.01)

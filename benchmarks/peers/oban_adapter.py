@@ -10,12 +10,12 @@ OPEN = "SELECT count(*) FROM oban_jobs WHERE state <> 'completed'"
 
 
 def prepared(progress):
-    """A worker that only counts."""
+    """A worker that only counts, and waits if handlers do."""
 
     @worker(queue="default")
     class Task:
         async def process(self, job):
-            progress.count()
+            await progress.handle_async()
 
     return Task
 
@@ -32,9 +32,9 @@ def enqueue(url, tasks, callers):
     return asyncio.run(run())
 
 
-def process(url, tasks, limit):
+def process(url, tasks, limit, handler_ms):
     async def run():
-        progress = Progress(tasks)
+        progress = Progress(tasks, handler_ms)
         pool = await Oban.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS)
         await install(pool)
         task = prepared(progress)

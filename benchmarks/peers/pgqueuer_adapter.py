@@ -14,17 +14,20 @@ from pgqueuer.types import QueueExecutionMode
 
 
 @asynccontextmanager
-async def opened(url):
-    """A driver with a pool, and the tables."""
-    async with asyncpg.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS) as pool:
-        driver = AsyncpgPoolDriver(pool)
-        await Queries(driver).install()
-        yield driver
+async def opened(url, pooled):
+    """A driver, and the tables. A pool resets a connection after each use, which costs a round trip."""
+    if pooled:
+        driver = AsyncpgPoolDriver(link := await asyncpg.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS))
+    else:
+        driver = AsyncpgDriver(link := await asyncpg.connect(url))
+    await Queries(driver).install()
+    yield driver
+    await link.close()
 
 
 def enqueue(url, tasks, callers):
     async def run():
-        async with opened(url) as driver:
+        async with opened(url, pooled=callers > 1) as driver:
             queries = Queries(driver)
             return await in_coroutines(
                 lambda number: queries.enqueue("task", b'{"number":%d}' % number), tasks, callers
@@ -33,20 +36,22 @@ def enqueue(url, tasks, callers):
     return uvloop.run(run())
 
 
-def process(url, tasks, batch):
-    progress = Progress(tasks)
+def process(url, tasks, batch, limit, handler_ms):
+    progress = Progress(tasks, handler_ms)
 
     async def run():
-        async with opened(url) as driver:
+        async with opened(url, pooled=True) as driver:
             payloads = [b'{"number":%d}' % number for number in range(tasks)]
             await Queries(driver).enqueue(["task"] * tasks, payloads, [0] * tasks)
             queuer = PgQueuer(driver)
 
             @queuer.entrypoint("task")
             async def task(job):
-                progress.count()
+                await progress.handle_async()
 
-            worker = asyncio.create_task(queuer.qm.run(batch_size=batch, mode=QueueExecutionMode.drain))
+            worker = asyncio.create_task(
+                queuer.qm.run(batch_size=batch, max_concurrent_tasks=limit, mode=QueueExecutionMode.drain)
+            )
             seconds = await asyncio.to_thread(progress.wait, counter(url, "SELECT count(*) FROM pgqueuer"))
             await worker
             return seconds

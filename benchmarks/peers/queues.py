@@ -6,11 +6,12 @@ import contextlib
 import io
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -36,11 +37,16 @@ class Peer:
     python_min: tuple[int, int] = (3, 11)
     is_earlier: bool = False
 
+    @property
+    def is_node(self) -> bool:
+        return self.adapter.endswith(".cjs")
+
 
 RECOVERY = Peer("recovery_adapter")
 EARLIER = Peer("recovery_adapter", is_earlier=True)
 PGQUEUER = Peer("pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.9"))
 OBAN = Peer("oban_adapter", "postgresql", ("oban==0.7.0", "psycopg[binary]==3.3.9"), (3, 12))
+BULLMQ = Peer("bullmq_adapter.cjs", "postgresql", ("bullmq@6.9.0", "pg@8.23.1"))
 DBOS = Peer("dbos_adapter", "", ("dbos==3.9.0", "psycopg[binary]==3.3.9"))
 HUEY = Peer("huey_adapter", "sqlite", ("huey==3.5.5",))
 PERSIST_QUEUE = Peer("persistqueue_adapter", "sqlite", ("persist-queue==1.1.0",))
@@ -85,6 +91,23 @@ def measure(rows: Iterable[Row], action: str, database: Database, sizes: Sizes) 
             say(f"{database.name}, {label} is left out: {reason}")
 
 
+def compare(rows: Sequence[Row], action: str, rate: str, database: Database, sizes: Sizes) -> list[Point]:
+    """Measure rows, of which the first is ours. Each other gets a `ratio`: our `rate` divided by its own.
+
+    The order changes from round to round, so that a machine that slows down favours no queue.
+    """
+    order = -1 if sizes.round % 2 else 1
+    ours, *others = [list(measure([row], action, database, sizes)) for row in rows[::order]][::order]
+    theirs = [point for points in others for point in points]
+    return [*ours, *(_with_ratio(point, rate, ours[0][rate]) if ours else point for point in theirs)]
+
+
+def _with_ratio(point: Point, rate: str, our_rate: float) -> Point:
+    """The ratio is the column after the rate."""
+    up_to_rate = list(point)[: list(point).index(rate) + 1]
+    return {name: point[name] for name in up_to_rate} | {"ratio": our_rate / point[rate]} | point
+
+
 def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
     """The results of one run of the driver. It measures the next one only when that is asked for."""
     paths = [FOLDER]
@@ -93,13 +116,18 @@ def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[
             sizes.earlier.folder if sizes.earlier and row.peer.is_earlier else Path(recovery.__file__).parents[1]
         )
     options = json.dumps({"tasks": max(2, round(sizes.tasks * row.scale)), **row.options})
-    command = [_python(row.peer), "-m", "driver", row.peer.adapter, action, options]
+    if row.peer.is_node:
+        node, modules = _node(row.peer)
+        command, variables = [node, str(FOLDER / row.peer.adapter), action, options], {"NODE_PATH": str(modules)}
+    else:
+        command = [_python(row.peer), "-m", "driver", row.peer.adapter, action, options]
+        variables = {"PYTHONPATH": os.pathsep.join(map(str, paths))}
     with (
         database.new_database() as url,  # The names of the peers' tables are fixed.
         tempfile.TemporaryDirectory() as folder,
         tempfile.TemporaryFile("w+") as errors,
     ):
-        environment = os.environ | {"RECOVERY_URL": url, "PYTHONPATH": os.pathsep.join(map(str, paths))}
+        environment = os.environ | {"RECOVERY_URL": url, **variables}
         pipe = subprocess.PIPE
         with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, stderr=errors) as driver:
             assert driver.stdin is not None
@@ -129,6 +157,22 @@ def _python(peer: Peer) -> str:
             subprocess.run(command, env=os.environ | {"PYTHONPATH": ""}, capture_output=True, text=True, check=True)
         installed.write_text(wanted)
     return python
+
+
+def _node(peer: Peer) -> tuple[str, Path]:
+    """Node.js, and the folder with a queue's modules, which are installed before its first run."""
+    npm = shutil.which("npm") if shutil.which("node") else None
+    programs = Path(npm).parent if npm else conda.programs("nodejs", "22")
+    search_path = os.pathsep.join([str(programs), os.environ.get("PATH", os.defpath)])
+    folder = conda.cache_folder() / "peers" / peer.packages[0]
+    installed, wanted = folder / "installed", " ".join(peer.packages)
+    if not installed.exists() or installed.read_text() != wanted:
+        say(f"Installing {wanted}")
+        folder.mkdir(parents=True, exist_ok=True)
+        command = [str(programs / "npm"), "install", "--prefix", str(folder), "--ignore-scripts", *peer.packages]
+        subprocess.run(command, env=os.environ | {"PATH": search_path}, capture_output=True, text=True, check=True)
+        installed.write_text(wanted)
+    return str(shutil.which("node", path=search_path)), folder / "node_modules"
 
 
 @contextlib.contextmanager

@@ -42,11 +42,12 @@ def check_done(queue, tasks):
         sys.exit(TASKS_WRONG)
 
 
-def work(handler, slots=1, tasks=0):
+def work(handler, slots=1, tasks=0, handler_ms=0):
     """`recovery work` with its default settings. It prints its line for each task to a file."""
     options = ["--handler", f"handlers:{handler}", *(["--slots", str(slots)] if slots > 1 else [])]
     options += ["--as", SENDER] if handler == "request" else []
-    return Worker("-m", "recovery", "work", *options, BENCH_TASKS=str(tasks), PGAPPNAME="worker")
+    variables = {"BENCH_TASKS": str(tasks), "BENCH_HANDLER_MS": str(handler_ms), "PGAPPNAME": "worker"}
+    return Worker("-m", "recovery", "work", *options, **variables)
 
 
 def enqueue(url, tasks, callers):
@@ -54,17 +55,17 @@ def enqueue(url, tasks, callers):
         return in_threads(lambda number: queue.send("default", {"number": number}), tasks, callers)
 
 
-def process(url, tasks, handler=None, slots=1):
+def process(url, tasks, handler=None, slots=1, handler_ms=0):
     with opened(url) as queue:
         store(queue, range(tasks))
         if handler is None:
             seconds = loop_over_batches(queue, threads=1 if url.startswith("sqlite") else 2)
         else:
-            with work(handler, slots, tasks) as worker:
+            with work(handler, slots, tasks, handler_ms) as worker:
                 worker.wait_until(lambda: len(marks()) == 2 and not queue.has_open())
                 seconds = time.monotonic() - marks()[0]
         check_done(queue, tasks)
-    return seconds
+    return (seconds, marks()[1]) if handler_ms else seconds
 
 
 def loop_over_batches(queue, threads):

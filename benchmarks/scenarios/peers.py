@@ -1,55 +1,100 @@
-"""The throughput of one worker process with handlers that do nothing, beside other queues for Python.
+"""The throughput of one worker process, beside other queues. Handlers do nothing, or wait for "handler ms".
 
 The clock runs from the first call of a handler until the database has no open task. Rows that say "loop" are
-hand-written loops over the library's calls; all others run the queue's own worker. The ratio compares `recovery work`
-with the quickest other worker that may take as many tasks at once, in the same round. Unsynced, which is its default,
-litequeue may lose acknowledged tasks in a power cut. `docs/database/benchmarks.md` says what else each queue leaves
-to its user.
+hand-written loops over the library's calls; all others run the queue's own worker.
+
+Rows with the same "slots" and "handler ms" run one after the other, and are compared. The ratio in another queue's
+row is the speed of `recovery work` divided by that queue's, so above 1 recovery is faster. It is the median of the
+rounds' own ratios, and need not equal the quotient of the two rates.
+
+With "no limit", pgqueuer goes on fetching batches however many jobs are running. "Limit of 10" is its
+`max_concurrent_tasks=10`, which allows batches of 5 at most. Where handlers wait, they count how many run at once.
+Unsynced, which is its default, litequeue may lose acknowledged tasks in a power cut. `docs/database/benchmarks.md` says
+what else each queue leaves to its user.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from ..harness.databases import Database
 from ..harness.measure import Point, Sizes
 from ..peers import queues
-from ..peers.queues import Row, measure
+from ..peers.queues import Row, compare, measure
 
 RATE = "tasks_processed_per_second"
+HANDLER_MS = 20
 
 
-def _workers(at_once: int, key: str, scale: float) -> tuple[Row, ...]:
-    """The queues' own workers, which may each fetch and run so many tasks at a time."""
-    facts, ours = {"at_once": at_once}, {"handler": "coroutine", "slots": at_once}
-    return (
-        Row(key, f"recovery work, {at_once} slots", queues.RECOVERY, scale, ours, facts),
-        Row("pgqueuer", f"pgqueuer, batches of {at_once}", queues.PGQUEUER, scale, {"batch": at_once}, facts),
-        Row("huey", "huey, best of 1 and 10 threads", queues.HUEY, 1, {"threads": (1, 10)}, facts),
-        Row("oban", f"oban, limit of {at_once}", queues.OBAN, scale / 2, {"limit": at_once}, facts),
-    )
+def _recovery(key: str, slots: int, scale: float, handler: str = "coroutine") -> Row:
+    label = f"recovery work, {slots} slots, async" if slots > 1 else "recovery work, one slot"
+    return Row(key, label, queues.RECOVERY, scale, {"handler": handler, "slots": slots})
 
 
-ROWS = (
-    *_workers(10, "ten-slots", 2),
-    *_workers(500, "coroutines", 10),
+def _pgqueuer(batch: int, scale: float, limit: int | None = None) -> Row:
+    label = f"pgqueuer, batches of {batch}, " + (f"limit of {limit}" if limit else "no limit")
+    return Row("pgqueuer", label, queues.PGQUEUER, scale, {"batch": batch, "limit": limit})
+
+
+def _bullmq(concurrency: int, scale: float) -> Row:
+    return Row("bullmq", f"BullMQ, concurrency of {concurrency}", queues.BULLMQ, scale, {"concurrency": concurrency})
+
+
+def _oban(limit: int, scale: float) -> Row:
+    return Row("oban", f"oban, limit of {limit}", queues.OBAN, scale, {"limit": limit})
+
+
+def _huey(scale: float, *threads: int) -> Row:
+    counts = " and ".join(map(str, threads))
+    label = f"huey, {'best of ' if len(threads) > 1 else ''}{counts} threads"
+    return Row("huey", label, queues.HUEY, scale, {"threads": threads})
+
+
+def _comparison(slots: int, *rows: Row, handler_ms: int = 0) -> tuple[Row, ...]:
+    """`recovery work` with so many slots, and then the workers that it is compared with."""
+    facts = {"slots": slots, "handler_ms": handler_ms}
+    return tuple(replace(row, options={**row.options, "handler_ms": handler_ms}, facts=facts) for row in rows)
+
+
+COMPARISONS = (
+    _comparison(1, _recovery("one-slot", 1, 0.5, "function"), _pgqueuer(1, 0.5), _bullmq(1, 0.5), _huey(1, 1, 10)),
+    _comparison(
+        10,
+        _recovery("ten-slots", 10, 2),
+        _pgqueuer(5, 1, limit=10),
+        _pgqueuer(10, 2),
+        _bullmq(10, 1),
+        _oban(10, 1),
+        _huey(1, 1, 10),
+    ),
+    _comparison(
+        500, _recovery("coroutines", 500, 10), _pgqueuer(500, 10), _bullmq(500, 1), _oban(500, 5), _huey(1, 1, 10)
+    ),
+    _comparison(
+        10,
+        _recovery("waits", 10, 0.25, "delayed"),
+        _pgqueuer(5, 0.25, limit=10),
+        _pgqueuer(10, 1),
+        _bullmq(10, 0.25),
+        _oban(10, 0.25),
+        _huey(0.25, 10),
+        handler_ms=HANDLER_MS,
+    ),
+)
+OTHERS = (
+    Row("earlier", "recovery work of {earlier}", queues.EARLIER, 0.5, {"handler": "function"}),
     Row("threads", "recovery work, 32 threads", queues.RECOVERY, 2, {"handler": "function", "slots": 32}),
-    Row("one-slot", "recovery work, one slot", queues.RECOVERY, 0.25, {"handler": "function"}),
-    Row("earlier", "recovery work of {earlier}", queues.EARLIER, 0.25, {"handler": "function"}),
     Row("batch", "recovery, loop over claim_batch", queues.RECOVERY, 5),
     Row("persist-queue", "persist-queue, loop", queues.PERSIST_QUEUE),
     Row("litequeue", "litequeue, synced, loop", queues.LITEQUEUE, 1, {"synchronous": "FULL"}),
     Row("litequeue", "litequeue, unsynced, loop", queues.LITEQUEUE),
 )
+ROWS = (*(row for rows in COMPARISONS for row in rows), *OTHERS)
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
-    """Measure every row once."""
-    points = list(measure(ROWS, "process", database, sizes))
-    for point in points:
-        others = [
-            other[RATE] for other in points if other is not point and other.get("at_once") == point.get("at_once")
-        ]
-        if others and "at_once" in point and point["queue"].startswith("recovery"):
-            point["ratio"] = point[RATE] / max(others)
-        yield point
+    """Measure every row once. If `--only` names our row of some comparisons, the others are left out."""
+    for rows in [rows for rows in COMPARISONS if rows[0].is_wanted(database, sizes)] or COMPARISONS:
+        yield from compare(rows, "process", RATE, database, sizes)
+    yield from measure(OTHERS, "process", database, sizes)

@@ -14,6 +14,7 @@ import sqlalchemy as sa
 from benchmarks.__main__ import main
 from benchmarks.harness.measure import medians
 from benchmarks.harness.workers import Loops
+from benchmarks.peers import queues
 from benchmarks.scenarios.capacity.steady import verdict
 from recovery import open_engine
 
@@ -117,6 +118,31 @@ def test_a_comparison_without_its_rows_is_refused(options, sentence, capsys):
     assert sentence in capsys.readouterr().err
 
 
+def test_a_ratio_compares_rows_of_the_same_round(monkeypatch, capsys):
+    """The rows take turns at going first, and only the comparison that was asked for runs."""
+    ran, rates = [], iter([100.0, 50.0, 400.0, 200.0, 900.0, 300.0])
+
+    def drive(row, *_):
+        ran.append(row.key)
+        yield {"tasks_processed_per_second": next(rates)}
+
+    monkeypatch.setattr(queues, "_drive", drive)
+    ours, theirs = measured(capsys, "peers", "--only", "one-slot,huey", "--rounds", "3")
+    assert ran == ["one-slot", "huey", "huey", "one-slot", "one-slot", "huey"]
+    assert (ours["tasks_processed_per_second"], theirs["tasks_processed_per_second"]) == (200, 300)
+    assert (ours.get("ratio"), theirs["ratio"]) == (None, 2)
+
+
+@pytest.mark.proof
+def test_only_a_limit_keeps_pgqueuer_to_ten_jobs(capsys):
+    """The labels say which rows are limited, and the handlers' own count agrees."""
+    points = measured(capsys, "peers", "--embedded", "--only", "waits,pgqueuer,bullmq", "--tasks", "200")
+    at_once = {point["queue"]: point["most_handlers_at_once"] for point in points}
+    assert at_once.pop("pgqueuer, batches of 10, no limit") > 10
+    assert len(at_once) == 3
+    assert all(1 < count <= 10 for count in at_once.values())
+
+
 def test_the_earlier_release_is_what_runs(tmp_path, capsys):
     """If it cannot run, the installed release is not measured under its name."""
     (tmp_path / "recovery").mkdir()
@@ -129,7 +155,7 @@ def test_the_earlier_release_is_what_runs(tmp_path, capsys):
 def test_the_real_worker_is_measured(empty_url, tmp_path):
     """Every scenario that runs the command has its rows, and sees the worker's connections."""
     rows = {
-        "peers": 5,
+        "peers": 6,
         "sending": 2,
         "latency": 1,
         "footprint": 2,
@@ -141,6 +167,7 @@ def test_the_real_worker_is_measured(empty_url, tmp_path):
     assert main([*rows, "--url", empty_url, "--only", "recovery", *SMALL, "--out", str(tmp_path)]) == 0
     points = {name: json.loads((tmp_path / f"{name}.json").read_text())["points"] for name in rows}
     assert {name: len(points[name]) for name in rows} == rows
+    assert [1 <= point["most_handlers_at_once"] <= 10 for point in points["peers"] if point.get("handler_ms")] == [True]
     assert all(1 <= point["connections"] <= 5 for point in points["footprint"])
 
 
