@@ -13,7 +13,14 @@ pytest_plugins = [
     "tests.plugins.ways",
 ]
 CONTRACT = Path(__file__).with_name("contract")
-LONGEST = ("test_versions.py", "test_faults.py", "test_container.py", "test_docs.py", "test_effects.py")
+LONGEST = (
+    "test_versions.py",
+    "test_long_paths.py",
+    "test_faults.py",
+    "test_container.py",
+    "test_docs.py",
+    "test_effects.py",
+)
 
 
 @pytest.hookimpl(trylast=True)

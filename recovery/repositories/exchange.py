@@ -16,6 +16,7 @@ from recovery.repositories.journal import Kind
 from recovery.repositories.keys import KeyRepository, keys_of
 from recovery.repositories.logs import LogRepository
 from recovery.repositories.rows import IdentifiedTaskRow, TaskRow
+from recovery.repositories.short_paths import End, NotAllEnded, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.claims import ClaimRepository
@@ -45,18 +46,52 @@ class ExchangeRepository(Repository):
         owner = checked_text(exchange.owner, "owner")
         if exchange.costs:
             BudgetRepository(self.unit).add_costs(exchange.costs)
-        updated = self._apply_all(exchange.updates, exchange.numbers)
-        CallerRepository(self.unit).wake_deferred()
+        ends = self._usual_ends(exchange) if self.unit.has_short_paths else {}
+        answers: list[Updated] = [JustFinished(states.DONE, update.claim.fence) for update in exchange.updates]
+        self._apply([place for place in range(len(answers)) if place not in ends], exchange, answers)
+        claims, demands = self._claim_with_ends(owner, exchange, list(ends.values())), exchange.demands[1:]
+        if claims is None:
+            claims, demands = [], exchange.demands
+            done = ShortPaths(self.unit).finish(list(ends.values())) if ends else ()
+            self._apply([place for place, end in ends.items() if end.claim.task_id not in done], exchange, answers)
+        updated = tuple(answers)
         if exchange.isolated_from and (rows := self.claims.lock_isolated(exchange.isolated_from)):
             if exchange.is_idle:
                 alone = tuple(self.claims.claim_locked(rows, owner))
                 return Exchanged(updated, alone, is_isolated=True, unaffordable=self.claims.unaffordable)
             if rows[0].now - rows[0].available_at >= DRAIN_AFTER_SECONDS:
                 return Exchanged(updated, must_drain=True)
-        claims: list[Claim] = []
-        for demand in exchange.demands:
+        for demand in demands:
             claims += self.claims.claim_batch(owner, demand.limit, demand.queues, with_isolated=False)
         return Exchanged(updated, tuple(claims), numbers=self.claims.numbers, unaffordable=self.claims.unaffordable)
+
+    def _usual_ends(self, exchange: Exchange) -> dict[int, End]:
+        """Return what the short path may end, by the place of its update. No other update can affect such a task."""
+        ends = {
+            place: End(update.claim, update.result, exchange.numbers.get(update.claim.task_id))
+            for place, update in enumerate(exchange.updates)
+            if update.action is Action.FINISH and not (update.then or update.notes) and update.log is None
+            if may_end(update.claim)
+        }
+        return ends if ends and are_different(update.claim for update in exchange.updates) else {}
+
+    def _claim_with_ends(self, owner: str, exchange: Exchange, ends: Sequence[End]) -> list[Claim] | None:
+        """Store all ends and claim for the first demand, in one statement. Return None if it has done neither."""
+        if not (ends and exchange.demands) or exchange.isolated_from or any(end.number is None for end in ends):
+            return None
+        demand = exchange.demands[0]
+        try:
+            return self.claims.claim_batch(owner, demand.limit, demand.queues, with_isolated=False, ends=ends)
+        except NotAllEnded:
+            return None
+
+    def _apply(self, places: Sequence[int], exchange: Exchange, answers: list[Updated]) -> None:
+        """Apply the updates at these places, put their answers there, and wake the callers of their tasks."""
+        if places:
+            updated = self._apply_all([exchange.updates[place] for place in places], exchange.numbers)
+            for place, answer in zip(places, updated, strict=True):
+                answers[place] = answer
+            CallerRepository(self.unit).wake_deferred()
 
     def _apply_all(self, updates: Sequence[Update], numbers: Mapping[str, int]) -> tuple[Updated, ...]:
         """All updates of one kind share their statements, except for steps."""

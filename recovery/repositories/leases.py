@@ -70,12 +70,12 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
     def topic_of(self, row: _State) -> str:
         """Return the topic of those who wait for such a row to be pending."""
 
-    def lock(self, task_ids: Iterable[object]) -> dict[str, _Named]:
+    def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, _Named]:
         """Lock the rows of some tasks, and return them by task id. Each has the time after the lock as `now`."""
         valid_ids = [task_id for task_id in task_ids if is_text_key(task_id)]
         if not valid_ids:
             return {}
-        lock = rows_by_id(self.tables, self.table, is_one=len(valid_ids) == 1, skip_locked=False)
+        lock = rows_by_id(self.tables, self.table, is_one=len(valid_ids) == 1, skip_locked=skip_locked)
         return {row.task_id: row for row in self.fetch(self.named_row, lock, **among_parameter("task_ids", valid_ids))}
 
     def lock_one(self, task_id: str) -> _Named | None:
@@ -177,15 +177,17 @@ def fenced(claim: Claim | Delivery, reason: str, row: MessageRow | None) -> Fenc
 
 
 @cache
-def rows_by_id(tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bool) -> sa.Select[Any]:
-    """Lock the rows of the tasks `:task_ids`."""
+def rows_by_id(
+    tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bool, is_named: bool = True
+) -> sa.Select[Any]:
+    """Lock the rows of the tasks `:task_ids`. Without `is_named`, they may lack the sender and the message id."""
     inbox = tables.inbox
     message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
     if is_one:
         rows = sa.select(*message, *state_columns(table)).join(table, is_its).where(is_wanted)
     else:  # Without a join: see `is_any`.
-        needed = message[:1] if skip_locked else message  # Each costs a lookup, and an exchange names no message.
+        needed = message if is_named else message[:1]  # Each costs a lookup, and an exchange names no message.
         ids = [sa.select(column).where(is_its).label(column.name) for column in needed]
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
         rows = sa.select(*ids, *state_columns(table)).where(is_any(table.c.number, numbers))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from recovery.storage import topics
-from recovery.storage.backends import backend_of
+from recovery.storage.backends import BEGIN_OPTION, backend_of
 from recovery.storage.settings import Settings
 
 
@@ -19,6 +19,8 @@ class Unit:
         self.connection = connection
         self.settings = settings
         self.backend = backend_of(connection)
+        begin = connection.get_execution_options().get(BEGIN_OPTION)
+        self.has_short_paths: bool = begin is not None and begin.has_short_paths
         self.callers_to_wake: set[int] = set()
         """The numbers of tasks whose calls have ended, and whose wake-up was deferred to keep the order of locks."""
         self.new_holders: set[int] = set()

@@ -81,24 +81,24 @@ def long_searches(engine):
 
 
 @pytest.mark.parametrize("queues", [QUEUES[:1], QUEUES], ids=["one queue", "30 queues"])
-def test_a_claim_has_two_statements_and_an_empty_one_has_one(queue, engine, queues):
+def test_a_claim_has_two_statements_at_most_and_an_empty_one_has_one(backend, queue, engine, queues):
     queue.send("default", {})
     with statements(engine) as full:
         assert queue.claim("w", queues)
     with statements(engine) as empty:
         assert queue.claim("w", queues) is None
-    assert (len(full), len(empty)) == (2, 1)
+    assert (len(full), len(empty)) == (1 if backend == "postgresql" else 2, 1)
 
 
 @pytest.mark.parametrize("queues", [QUEUES[:1], QUEUES], ids=["one queue", "30 queues"])
 @pytest.mark.parametrize("priority", [0, 9])
-def test_delayed_tasks_are_not_read(queue, engine, database_url, queues, priority):
+def test_delayed_tasks_are_not_read(backend, queue, engine, database_url, queues, priority):
     """Whether they stand before the claimable ones or behind them, and also if a batch does not get full."""
     run_script(database_url, PENDING.format(priority=priority, available_at="3e9") + MANY + "; ANALYZE;")
     queue.send_all([Message("default", {}) for _ in range(3)])
     with long_searches(engine) as found, statements(engine) as sent:
         assert [len(queue.claim_batch("w", limit, queues)) for limit in (1, 10, 10)] == [1, 2, 0]
-    assert (found, len(sent)) == ([], 5)
+    assert (found, len(sent)) == ([], 3 if backend == "postgresql" else 5)
 
 
 def test_3_3_a_batch_goes_through_priorities_and_queues_in_order(queue, clock):

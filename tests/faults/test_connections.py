@@ -41,12 +41,13 @@ def opened(url, clock):
 
 
 @pytest.mark.parametrize("is_answered", [False, True])
-def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered):
+@pytest.mark.parametrize("key", [None, "k"], ids=["short path", "long path"])
+def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered, key):
     """The call is repeated, or nothing was changed and it can be made again. That depends on the moment."""
     failed = []
     with opened(own_url, clock) as direct, opened(proxy.url, clock) as queue:
         for message in itertools.count():
-            direct.receive(envelope(f"{is_answered}-{message}"), AUTH)
+            direct.receive(envelope(f"{is_answered}-{key}-{message}", key=key), AUTH)
             claim = direct.claim("w")
             proxy.break_at(message, is_answered=is_answered)
             try:
@@ -59,7 +60,10 @@ def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered)
             if not proxy.has_broken:
                 break
     assert len(failed) < message
-    assert failed or is_answered  # An answer can be lost as late as with COMMIT, which is repeated.
+    if key is None:  # Its one statement travels with BEGIN. That is repeated, and so is COMMIT.
+        assert not failed
+    else:
+        assert failed or is_answered  # An answer can be lost as late as with COMMIT.
 
 
 @pytest.mark.proof
@@ -67,7 +71,7 @@ def test_10_3_a_server_that_falls_silent(own_url, proxy, clock, monkeypatch):
     """The connection stays open, but nobody answers any more. The call ends all the same."""
     monkeypatch.setattr(postgresql_silence, "SILENT_SECONDS", 3.0)
     outcomes = []
-    for message in (0, 1, 3):  # The settings, BEGIN with the first statement, and COMMIT
+    for message in (0, 1, 2):  # The settings, BEGIN with the first statement, and COMMIT
         with opened(own_url, clock) as direct, opened(f"{proxy.url}&connect_timeout=2", clock) as queue:
             direct.receive(envelope(f"silent {message}"), AUTH)
             claim = direct.claim("w")

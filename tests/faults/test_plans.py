@@ -10,6 +10,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import App, Message, Queue, Receipt, open_engine
+from recovery.model.exchange import Action, Exchange, Update
 from recovery.testing import run_claimable
 from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.databases import only_postgresql
@@ -110,6 +111,18 @@ def test_every_method_uses_its_indexes(backend, engine, clock, analysed):
 
 
 @only_postgresql
+def test_compiled_statements_use_their_indexes(engine, open_queue):
+    """On the queue's own connections, which have prepared them for empty tables."""
+    queue = open_queue()
+    analyse(engine)
+    call_everything(queue, "before")
+    fill(engine)
+    with rows_read(queue.engine) as found:
+        call_everything(queue, "after")
+    assert not found
+
+
+@only_postgresql
 @pytest.mark.parametrize("analysed", ["tasks", "inbox"])
 def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, clock, analysed):
     """The statistics then say that a table has many pages and no rows. Rows are still found by their keys.
@@ -117,12 +130,14 @@ def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, cl
     A claim may sort the open tasks in that state, until autovacuum has looked again.
     """
     queue = Queue(engine, **SETTINGS, clock=clock)
-    queue.receive_all([envelope(str(number)) for number in range(8)], AUTH)
+    queue.receive_all([envelope(str(number)) for number in range(9)], AUTH)
     claims = queue.claim_batch("w", 8)
+    last = queue.claim("w")
     sa.event.listen(engine, "commit", lambda _: run_script(database_url, f"ANALYZE {analysed}"), once=True)
     fill(engine)
     with rows_read(engine) as found:
         queue.finish_batch([(claim, 1) for claim in claims])
+        queue.runtime.exchange(Exchange("w", [Update(last, Action.FINISH)], numbers={last.task_id: 9}))
         queue.reconcile()
     assert not found
 

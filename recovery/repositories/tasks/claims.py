@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from recovery.model import states
@@ -20,6 +21,7 @@ from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.journal import TASK
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.rows import TaskRow
+from recovery.repositories.short_paths import ClaimedRow, End, ShortPaths
 from recovery.repositories.tasks.bookmarks import bookmark_of
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.claimable import SearchRow, claimable_tasks, queues_parameter
@@ -35,6 +37,7 @@ from recovery.repositories.tasks.queries import (
     isolated_tasks,
 )
 from recovery.repositories.unit import Unit
+from recovery.storage.transactions import NeedsLongPath
 
 
 class ClaimRepository(Repository):
@@ -50,15 +53,26 @@ class ClaimRepository(Repository):
         """The row number of each task that this repository has claimed, by its id."""
         self.unaffordable: tuple[Unaffordable, ...] = ()
         """The tasks that have failed for their budget in place of a claim."""
+        self._short_claim: Callable[..., list[ClaimedRow]] | None = None
+        """What to run in place of the next search, if that is the first of a claim."""
 
     def claim_batch(
-        self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, with_isolated: bool = True
+        self,
+        owner: str,
+        limit: int,
+        queues: Sequence[str] = DEFAULT_QUEUES,
+        *,
+        with_isolated: bool = True,
+        ends: Sequence[End] = (),
     ) -> list[Claim]:
-        """Claim the tasks that come first."""
+        """Claim the tasks that come first. The short path also stores `ends` before that, or raises NotAllEnded."""
         checked_text(owner, "owner")
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
+        self._short_claim = partial(ShortPaths(self.unit).claim, owner, ends) if self.unit.has_short_paths else None
         while rows := self._lock_next(queues, limit, with_isolated=with_isolated):
+            if isinstance(rows[0], ClaimedRow) and rows[0].lease_until is not None:
+                return self._claims_on(rows, owner, rows[0].lease_until)
             if claims := self.claim_locked(rows, owner):
                 return claims
         return []
@@ -80,13 +94,16 @@ class ClaimRepository(Repository):
         self, queue_count: int, limit: int, parameters: Mapping[str, Any], *, has_bookmark: bool
     ) -> list[SearchRow]:
         """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first."""
-        dialect = self.connection.dialect.name
-        statement = claimable_tasks(self.tables, dialect, is_one=queue_count == 1, has_bookmark=has_bookmark)
+        dialect, kind = self.connection.dialect.name, {"is_one": queue_count == 1, "has_bookmark": has_bookmark}
         rows: list[SearchRow] = []
         priority_max, even_if_overdue = PRIORITY_MAX, False
         while priority_max >= 0:
             search = {"limit": limit - len(rows), "priority_max": priority_max, "even_if_overdue": even_if_overdue}
-            rows += self.fetch(SearchRow, statement, **parameters, **search)
+            short_claim, self._short_claim = self._short_claim, None
+            if short_claim is None:
+                rows += self.fetch(SearchRow, claimable_tasks(self.tables, dialect, **kind), **parameters, **search)
+            else:
+                rows += short_claim({**parameters, **search}, **kind)
             if rows[-1].has_overdue is None:
                 break
             next_search = rows.pop()
@@ -120,6 +137,14 @@ class ClaimRepository(Repository):
         until = self.leases.claim_rows(rows, owner, self.settings.lease_seconds, resumes=0)
         self.numbers |= {row.task_id: row.number for row in rows}
         return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
+
+    def _claims_on(self, rows: Sequence[ClaimableTaskRow], owner: str, lease_until: float) -> list[Claim]:
+        """Return the claims on rows that the short path has claimed before anybody has read their payloads."""
+        claims = [as_claim(row, owner, lease_until, decoded(row.payload)) for row in rows]
+        if any(claim.payload is UNREADABLE for claim in claims):
+            raise NeedsLongPath
+        self.numbers |= {row.task_id: row.number for row in rows}
+        return claims
 
     def _within_budget(self, rows: Sequence[ClaimableTaskRow], budgets: dict[int, float]) -> list[ClaimableTaskRow]:
         """Fail the tasks whose request has spent its budget, and return the others."""

@@ -23,11 +23,13 @@ from recovery.repositories.keys import KeyRepository, held_by, keys_of
 from recovery.repositories.leases import GivenBack, fenced
 from recovery.repositories.outbox import ReplyRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
+from recovery.repositories.short_paths import End, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.leases import NOT_RESUMABLE, UNKNOWN_TASK, TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository
 from recovery.repositories.unit import Unit
+from recovery.storage.transactions import NeedsLongPath
 
 
 class Finished(NamedTuple):
@@ -68,7 +70,12 @@ class EndingRepository(Repository):
 
     def finish(self, items: Sequence[Finish | Verdict]) -> list[Verdict]:
         """End the tasks of valid claims as done, and return a verdict for each item. An item may already be one."""
-        rows = self.leases.lock(item.claim.task_id for item in items if not isinstance(item, Verdict))
+        finishes = [item for item in items if not isinstance(item, Verdict)]
+        done = self._finish_usual(finishes) if self.unit.has_short_paths else ()
+        task_ids = [item.claim.task_id for item in finishes if not (done and item.claim.task_id in done)]
+        rows = self.leases.lock(task_ids, skip_locked=bool(done))
+        if done and len(rows) < len(task_ids):  # To wait now, out of the order of locks, could end in a deadlock.
+            raise NeedsLongPath
         finished: dict[str, Finished] = {}
         verdicts = []
         for item in items:
@@ -76,6 +83,9 @@ class EndingRepository(Repository):
                 verdicts.append(item)
                 continue
             claim, result, then = item
+            if done and claim.task_id in done:
+                verdicts.append(Verdict(claim.task_id, states.DONE))
+                continue
             row = rows.get(claim.task_id)
             if row is None:
                 reason: str | None = UNKNOWN_TASK
@@ -89,6 +99,11 @@ class EndingRepository(Repository):
             verdicts.append(Verdict(claim.task_id, None if error else states.DONE, error))
         self.finish_rows(list(finished.values()), are_keys_locked=False)
         return verdicts
+
+    def _finish_usual(self, items: Sequence[Finish]) -> Collection[str]:
+        """Return the ids of the tasks that the short path has ended."""
+        ends = [End(claim, result) for claim, result, then in items if not then and may_end(claim)]
+        return ShortPaths(self.unit).finish(ends) if ends and are_different(item.claim for item in items) else ()
 
     def finish_rows(self, finished: Sequence[Finished], *, are_keys_locked: bool) -> None:
         """Send the messages that follow from locked tasks, and end the tasks as done.

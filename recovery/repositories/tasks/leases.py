@@ -53,7 +53,7 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("numbers", wanted))
         locked = {row.task_id for row in rows}
         if others := [task_id for task_id in task_ids if task_id not in locked and is_text_key(task_id)]:
-            lock = rows_by_id(self.tables, self.table, is_one=len(others) == 1, skip_locked=True)
+            lock = rows_by_id(self.tables, self.table, is_one=len(others) == 1, skip_locked=True, is_named=False)
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("task_ids", others))
         return {row.task_id: row for row in rows}
 

@@ -45,6 +45,8 @@ class Begin:
     is_own_engine: bool = False
     is_unobserved: bool = field(default=False, compare=False)
     """Whether statements may bypass SQLAlchemy: the engine is the queue's own, and nobody listens to them."""
+    has_short_paths: bool = field(default=False, compare=False)
+    """Whether the usual case may be one statement. Such work may raise `NeedsLongPath`."""
 
 
 class Rows(NamedTuple):
@@ -85,6 +87,8 @@ class Backend(Protocol):
     has_one_writer: bool
     keeps_dead_rows: bool
     """Whether an index keeps the entries of old versions of rows while any transaction may need them."""
+    has_short_paths: bool
+    """Whether one statement can write several tables."""
     async_library: str
     """What to install for asyncio."""
 

@@ -1,4 +1,4 @@
-"""Statements of Core that are compiled once, and run on the driver's cursor.
+"""Statements of Core that are compiled once, and run by the driver.
 
 SQLAlchemy takes longer to run a cached statement than SQLite does. It is left out only where nobody can miss it: see
 `Begin.is_unobserved`. A statement is compiled when the same object comes a second time, so one that is built for each
@@ -17,6 +17,8 @@ from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends.base import BEGIN_OPTION, Rows
 
 Parameters = Mapping[str, Any]
+Answer = tuple[Sequence[Sequence[Any]], int]
+"""The rows of a statement, and how many it has written."""
 
 
 class Compiled:
@@ -25,9 +27,9 @@ class Compiled:
     def __init__(self, compiled: Any, columns: sa.ColumnCollection[str, Any]) -> None:
         binds, dialect = {name: bind for bind, name in compiled.bind_names.items()}, compiled.dialect
         self.text: str = compiled.string
+        self.encoded = self.text.encode()
         self.columns = tuple(map(str, columns.keys()))
-        is_converted = not dialect.supports_native_boolean
-        self._booleans = [at for at, it in enumerate(columns) if is_converted and isinstance(it.type, sa.Boolean)]
+        self.booleans = [at for at, column in enumerate(columns) if isinstance(column.type, sa.Boolean)]
         self._names: list[str] = list(compiled.positiontup)
         self._defaults = {name: bind.effective_value for name, bind in binds.items() if not bind.required}
         processors = {name: bind.type.dialect_impl(dialect).bind_processor(dialect) for name, bind in binds.items()}
@@ -40,24 +42,23 @@ class Compiled:
             values[name] = process(values[name])
         return list(map(values.__getitem__, self._names))
 
-    def rows(self, cursor: Any) -> Sequence[Sequence[Any]]:
-        """Return the rows as SQLAlchemy would. Of the types that the tables use, it converts only SQLite's booleans."""
-        rows = cursor.fetchall() if self.columns else ()
-        for at in self._booleans:
-            rows = [row if row[at] is None else (*row[:at], bool(row[at]), *row[at + 1 :]) for row in rows]
-        return rows
-
 
 class Driver(NamedTuple):
-    """How a backend runs a compiled statement. `cursor_of` returns None if that is not possible now."""
+    """How a backend runs a compiled statement, with each of some sets of values."""
 
     paramstyle: str
-    cursor_of: Callable[[sa.PoolProxiedConnection], Any]
-    run: Callable[[sa.PoolProxiedConnection, Any, str, Sequence[Sequence[Any]]], None]
+    can_run: Callable[[sa.PoolProxiedConnection], bool]
+    run: Callable[[sa.PoolProxiedConnection, Compiled, Sequence[Sequence[Any]]], Answer]
 
 
 _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]] = WeakKeyDictionary()
 """For each statement that has run, by the driver's style of parameters and their names."""
+
+
+def built_once(statement: sa.Executable) -> sa.Executable:
+    """Have a statement compiled at its first run, so that SQLAlchemy does not compile it as well."""
+    _compiled[statement] = {}
+    return statement
 
 
 def execute(driver: Driver, connection: sa.Connection, statement: Any, parameter_sets: Sequence[Parameters]) -> Rows:
@@ -67,10 +68,9 @@ def execute(driver: Driver, connection: sa.Connection, statement: Any, parameter
         compiled, pooled = _compiled_once(driver, connection, statement, parameter_sets[0]), connection.connection
         if compiled is not None and compiled.columns and len(parameter_sets) > 1:
             compiled = None  # `executemany` returns no rows.
-        if compiled is not None and (cursor := driver.cursor_of(pooled)) is not None:
+        if compiled is not None and driver.can_run(pooled):
             try:
-                driver.run(pooled, cursor, compiled.text, list(map(compiled.values, parameter_sets)))
-                return Rows(compiled.columns, compiled.rows(cursor), cursor.rowcount)
+                return Rows(compiled.columns, *driver.run(pooled, compiled, list(map(compiled.values, parameter_sets))))
             except BaseException as error:  # noqa: BLE001 - it is raised again
                 sqlalchemy_internals.raise_as_execute_does(connection, error, compiled.text)
     result = connection.execute(statement, parameter_sets)

@@ -1,0 +1,241 @@
+"""Short paths: on PostgreSQL, the usual send, claim, finish and exchange are one statement each.
+
+A short path may leave any task to the repository that has the whole rule, in the same transaction. So a condition here
+may be stricter than that rule, and never weaker. Only the statement of `send` can wait for a row.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+import sqlalchemy as sa
+from sqlalchemy.dialects import postgresql
+
+from recovery.model import states
+from recovery.model.inputs.messages import NewMessage
+from recovery.model.messages import QUESTION_ATTEMPTS, Claim
+from recovery.model.validation import is_text_key
+from recovery.model.workflows.steps import CALL_PREFIX
+from recovery.repositories.base import Repository, check_count
+from recovery.repositories.rows import NumberedRow
+from recovery.repositories.tasks.claimable import ONE, SearchRow, claimable_tasks
+from recovery.storage import topics
+from recovery.storage.backends.compiled import built_once
+from recovery.storage.backends.sql import is_any
+from recovery.storage.clock import NOW
+from recovery.storage.schema import Tables
+
+FENCE_MAX: Final = 2**63 - 1
+ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
+_encode: Final = json.JSONEncoder(check_circular=False, separators=(",", ":")).encode
+
+
+class End(NamedTuple):
+    """A claim that `may_end`, and its result as canonical JSON. `number` is that of its row, if it is known."""
+
+    claim: Claim
+    result: str
+    number: int | None = None
+
+
+class NotAllEnded(Exception):
+    """An exchange has a task that the short path cannot end. Its statement has changed and claimed nothing."""
+
+
+class SentRow(NumberedRow):
+    """A message that was just stored, at the time `now`."""
+
+    now: float
+    has_task: bool
+
+
+class ClaimedRow(SearchRow):
+    """A row of the search. If `lease_until` is set, the statement has claimed all tasks, and `written` so many rows."""
+
+    lease_until: float | None
+    written: int
+
+
+def may_end(claim: Claim) -> bool:
+    """Whether to give a claim to a short path. The statement does not rely on the claim's key and message id."""
+    if claim.key is not None or type(claim.message_id) is not str or claim.message_id.startswith(CALL_PREFIX):
+        return False
+    is_fence = type(claim.fence) is int and 0 <= claim.fence <= FENCE_MAX
+    return is_fence and is_text_key(claim.task_id) and is_text_key(claim.owner)
+
+
+def are_different(claims: Iterable[Claim]) -> bool:
+    """Whether no task has two of these claims. Otherwise their order matters."""
+    task_ids = [str(claim.task_id) for claim in claims]
+    return len(set(task_ids)) == len(task_ids)
+
+
+class ShortPaths(Repository):
+    """Runs the statements. Use it only if the unit `has_short_paths`."""
+
+    def may_send(self, message: NewMessage) -> bool:
+        """Whether only its times can keep the task of a message from being pending."""
+        is_alone = message.key is None and message.parent is None and message.caller is None
+        is_work = message.result is None and message.max_attempts != QUESTION_ATTEMPTS
+        return is_alone and is_work and message.hops < self.settings.max_hops
+
+    def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
+        """Store a message with these columns, and its task unless that is late. Return None for a duplicate."""
+        values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
+        delay = message.delay if message.run_at is None else 0.0
+        times = {"delay": delay, "run_at": message.run_at, "expires_in": message.expires_in, "until": message.deadline}
+        row = self.fetch_first(SentRow, _send(self.tables, tuple(inbox), tuple(task)), **values, **times)
+        if row is not None and row.has_task:
+            self.unit.announce(topics.of_queue(message.queue))
+        return row
+
+    def finish(self, ends: Sequence[End]) -> Collection[str]:
+        """End the usual ones of different tasks as done, and return their ids. Locked ones are left."""
+        by_number = all(end.number is not None for end in ends)
+        statement, values = _finish(self.tables, by_number=by_number), {"now": self.host_time(), "ends": _as_json(ends)}
+        ((places, written),) = self.backend.execute(self.connection, statement, values).rows
+        if not places:
+            return ()
+        check_count(written, 2 * len(places))
+        self.unit.announce(topics.OUTBOX)
+        return {ends[place].claim.task_id for place in places}
+
+    def claim(
+        self, owner: str, ends: Sequence[End], search: Mapping[str, Any], *, is_one: bool, has_bookmark: bool
+    ) -> list[ClaimedRow]:
+        """Make the first search of a claim, and claim its tasks if they are usual, and no other search would follow.
+
+        Before that, end all of `ends`, which have their numbers, or raise NotAllEnded.
+        """
+        statement = _claim(self.tables, is_one=is_one, has_bookmark=has_bookmark, has_ends=bool(ends))
+        ending = {"ends": _as_json(ends), "count": len(ends)} if ends else {}
+        rows = self.fetch(ClaimedRow, statement, **search, **ending, by=owner, seconds=self.settings.lease_seconds)
+        if not rows:
+            raise NotAllEnded
+        claimed_count = 0 if rows[0].lease_until is None else sum(row.has_overdue is None for row in rows)
+        check_count(rows[0].written, claimed_count + 2 * len(ends))
+        if ends:
+            self.unit.announce(topics.OUTBOX)
+        return rows
+
+
+def _as_json(ends: Sequence[End]) -> str:
+    return _encode(
+        [
+            {"place": place, "id": it.task_id, "owner": it.owner, "fence": it.fence, "result": result, "number": number}
+            for place, (it, result, number) in enumerate(ends)
+        ]
+    )
+
+
+def _text(word: str) -> sa.ColumnElement[str]:
+    return sa.literal_column(f"'{word}'", sa.Text)
+
+
+def _value(column: sa.ColumnElement[Any]) -> sa.ScalarSelect[Any]:
+    """Select from a part of the statement that has at most one row."""
+    return sa.select(column).correlate(None).scalar_subquery()
+
+
+def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
+    return sa.select(sa.func.count()).select_from(rows).correlate(None).scalar_subquery()
+
+
+@cache
+def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str]) -> sa.Executable:
+    """The times are those of `NewMessage.times`. The clock is read after the wait for another sender."""
+
+    def given(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
+        return {name: sa.bindparam(f"new_{name}", type_=table.c[name].type) for name in names}
+
+    def seconds(name: str) -> sa.ColumnElement[float]:
+        return sa.bindparam(name, type_=sa.Double)
+
+    insert = postgresql.insert(tables.inbox).values(given(tables.inbox, inbox_names))
+    insert = insert.on_conflict_do_nothing(index_elements=["task_id"])
+    new = insert.returning(tables.inbox.c.number, NOW.label("now")).cte("message")
+    available_at = sa.func.greatest(new.c.now + seconds("delay"), seconds("run_at"), type_=sa.Double)
+    deadline = sa.func.coalesce(seconds("until"), available_at + seconds("expires_in"))
+    values = given(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
+    values |= {"received_at": new.c.now, "available_at": available_at, "deadline": deadline}
+    in_time = sa.select(*values.values()).where(deadline > available_at)
+    task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(ONE).cte("task")
+    return built_once(sa.select(new, sa.exists().select_from(task).label("has_task")))
+
+
+def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
+    """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
+    inbox, task = tables.inbox, tables.tasks.alias("e")
+    numbers = {"place": sa.Integer, "fence": sa.BigInteger, "number": sa.BigInteger}
+    types: dict[str, Any] = numbers | dict.fromkeys(("id", "owner", "result"), sa.Text)
+    items = sa.func.json_to_recordset(sa.cast(sa.bindparam("ends", type_=sa.Text), sa.JSON))
+    end = items.table_valued(*map(sa.column, types, types.values()), name="given").render_derived(with_types=True)
+    if by_number:  # After a restore, another task may have that number.
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == end.c.number).correlate(end).scalar_subquery()
+        is_its: Any = (task.c.number == end.c.number) & (task_id == end.c.id)
+    else:
+        number = sa.select(inbox.c.number).where(inbox.c.task_id == end.c.id).correlate(end).scalar_subquery()
+        is_its = task.c.number == number
+    valid = sa.select(task.c.number, task.c.reply_to).where(
+        is_its,
+        task.c.owner == end.c.owner,
+        task.c.fence == end.c.fence,
+        task.c.lease_until > _ended_at(),  # Only a running task has a lease.
+        task.c.deadline > _ended_at(),
+        task.c.key.is_(None),
+        task.c.caller.is_(None),
+    )
+    locked = valid.with_for_update(key_share=True, skip_locked=True).lateral("valid")
+    ends = sa.select(end.c.place, end.c.result, locked).join_from(end, locked, sa.true())
+    return ends.cte("ends").prefix_with("MATERIALIZED")
+
+
+@cache
+def _ended_at() -> sa.ScalarSelect[float]:
+    return _value(sa.select(NOW.label("now")).cte("clock").prefix_with("MATERIALIZED").c.now)
+
+
+def _end(tables: Tables, ends: sa.CTE, *conditions: sa.ColumnElement[bool]) -> sa.ColumnElement[int]:
+    """End locked tasks as done, and store their replies. Count the rows that were written."""
+    tasks = tables.tasks
+    update = sa.update(tasks).where(is_any(tasks.c.number, _value(ends.c.number)), *conditions)
+    update = update.values(state=_text(states.DONE), lease_until=sa.null(), ended_at=_ended_at())
+    state = sa.case((ends.c.reply_to.is_(None), _text(states.KEPT)), else_=_text(states.PENDING))
+    reply = {"number": ends.c.number, "recipient": ends.c.reply_to, "result": ends.c.result, "state": state}
+    reply["available_at"] = _ended_at()
+    insert = sa.insert(tables.outbox).from_select(list(reply), sa.select(*reply.values()).where(*conditions))
+    return _count(update.returning(ONE).cte("ended")) + _count(insert.returning(ONE).cte("replies"))
+
+
+@cache
+def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
+    ends = _valid_ends(tables, by_number=by_number)
+    return built_once(sa.select(sa.func.array_agg(ends.c.place).label("places"), _end(tables, ends).label("written")))
+
+
+@cache
+def _claim(tables: Tables, *, is_one: bool, has_bookmark: bool, has_ends: bool) -> sa.Executable:
+    """The search always has a row. So there is none only if it has not run, because not all `:count` tasks can end."""
+    tasks = tables.tasks
+    search: Any = claimable_tasks(tables, "postgresql", is_one=is_one, has_bookmark=has_bookmark)
+    ended_count = ZERO
+    if has_ends:
+        ends = _valid_ends(tables, by_number=True)
+        can_all_end = _count(ends) == sa.bindparam("count", type_=sa.Integer)
+        search, ended_count = sa.select(search.subquery("search")).where(can_all_end), _end(tables, ends, can_all_end)
+    found = search.cte("found").prefix_with("MATERIALIZED")
+    is_last_search = sa.false() if has_bookmark else found.c.priority < ZERO
+    is_usual = sa.case((found.c.number.is_(None), is_last_search), else_=found.c.budget_usd.is_(None))
+    now = sa.func.max(found.c.now)
+    usual = sa.select(now.label("now"), (now + sa.bindparam("seconds", type_=sa.Double)).label("lease_until"))
+    claim = usual.having(sa.func.bool_and(is_usual), sa.func.min(found.c.deadline) > now).cte("claim")
+    lease_until = _value(claim.c.lease_until)
+    update = sa.update(tasks).where(is_any(tasks.c.number, _value(found.c.number)), lease_until.is_not(None))
+    update = update.values(state=_text(states.RUNNING), owner=sa.bindparam("by", type_=sa.Text), resumes=ZERO)
+    update = update.values(claimed_at=_value(claim.c.now), lease_until=lease_until)
+    update = update.values(attempts=tasks.c.attempts + ONE, fence=tasks.c.fence + ONE)
+    written = _count(update.returning(ONE).cte("claimed")) + ended_count
+    return built_once(sa.select(found, lease_until.label("lease_until"), written.label("written")))

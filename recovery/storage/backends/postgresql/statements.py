@@ -1,0 +1,102 @@
+"""Give compiled statements to psycopg.
+
+A statement first runs on a cursor, so psycopg decides when to prepare it and when to forget it. Once it is prepared, it
+goes straight to psycopg's libpq. That halves the cost of the first statement, which travels with BEGIN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from functools import cache
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.storage.backends.base import LOST_AT_BEGIN
+from recovery.storage.backends.compiled import Answer, Compiled, Driver
+from recovery.storage.backends.postgresql import sessions, silence
+
+TRANSFORMER: Final = "recovery.transformer"
+"""Where a connection keeps psycopg's converter of parameters and rows."""
+BINARY: Final = 1
+COMMAND_OK, TUPLES_OK, PIPELINE_SYNC = 1, 2, 10
+"""Three of libpq's states of a result."""
+
+
+@cache
+def _psycopg() -> Any:
+    import psycopg.generators
+
+    return psycopg
+
+
+def _can_run(_: sa.PoolProxiedConnection) -> bool:
+    return hasattr(_psycopg(), "RawCursor")  # From 3.2 on.
+
+
+def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequence[Sequence[Any]]) -> Answer:
+    (values,) = value_sets  # Many rows travel as one JSON text.
+    driver: Any = pooled.driver_connection
+    psycopg, info = _psycopg(), pooled.info
+    silence.watch_next(driver)
+    # This is a private part, which a test watches. It is empty behind a pooler.
+    if names := getattr(getattr(driver, "_prepared", None), "_names", None):
+        transformer = info.get(TRANSFORMER) or info.setdefault(TRANSFORMER, psycopg.adapt.Transformer(driver))
+        dumped = transformer.dump_sequence(values, [psycopg.adapt.PyFormat.AUTO] * len(values))
+        if name := names.get(key := (statement.encoded, transformer.types or ())):
+            names.move_to_end(key)
+            result = _run_prepared(driver, (name, dumped, transformer.formats), sessions.take_begin(info, driver))
+            return _loaded(result, transformer)
+    with psycopg.RawCursor(driver) as cursor:
+        cursor.format = psycopg.pq.Format.BINARY
+        if not sessions.execute_first(pooled, cursor, statement.text, values):
+            cursor.execute(statement.text, values)
+        return cursor.fetchall() if statement.columns else (), cursor.rowcount
+
+
+def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
+    """Return the result of a prepared statement, or raise the first error."""
+    psycopg, pgconn = _psycopg(), driver.pgconn
+    results: list[Any] = []
+    failure = None
+    try:
+        if with_begin:
+            driver.wait(_begin_and_run(pgconn, query, results))
+        else:
+            pgconn.send_query_prepared(*query, BINARY)
+            results = driver.wait(psycopg.generators.execute(pgconn))
+    except psycopg.Error as error:
+        failure = error
+    for result in results:
+        if result.status not in (COMMAND_OK, TUPLES_OK):  # It says why the connection has ended, if it has.
+            failure = psycopg.errors.error_from_result(result)
+            break
+    if failure is not None:
+        setattr(failure, LOST_AT_BEGIN, with_begin and driver.closed)
+        raise failure
+    return results[-1]
+
+
+def _begin_and_run(pgconn: Any, query: tuple[Any, ...], results: list[Any]) -> Generator[Any, Any, None]:
+    """Send BEGIN and a statement in one packet, and add their results to the list."""
+    generators = _psycopg().generators
+    pgconn.enter_pipeline_mode()
+    pgconn.send_query_params(b"BEGIN", None)
+    pgconn.send_query_prepared(*query, BINARY)
+    pgconn.pipeline_sync()
+    yield from generators.send(pgconn)
+    while (answers := (yield from generators.fetch_many(pgconn))) and answers[0].status != PIPELINE_SYNC:
+        results += answers
+    pgconn.exit_pipeline_mode()
+
+
+def _loaded(result: Any, transformer: Any) -> Answer:
+    if result.status == COMMAND_OK:
+        return (), result.command_tuples
+    transformer.set_pgresult(result)
+    rows = transformer.load_rows(0, result.ntuples, tuple)
+    transformer.set_pgresult(None)  # A batch of payloads must not stay in memory.
+    return rows, len(rows)
+
+
+DRIVER: Final = Driver("numeric_dollar", _can_run, _run)
