@@ -62,7 +62,7 @@ from recovery.operations.step_status import StepStatus
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, AsyncReceiver
 from recovery.queue.receiver import Receiver
-from recovery.queue.repositories import (
+from recovery.repositories import (
     InboxRepository,
     JournalRepository,
     OutboxRepository,

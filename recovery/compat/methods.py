@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
-
-import sqlalchemy as sa
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from recovery.compat.deprecation import deprecated, warn
 from recovery.compat.settings import Kind
@@ -15,9 +13,11 @@ from recovery.model.encoding.canonical import REPLY_PREFIX
 from recovery.model.inputs.claims import Finish, checked_finish
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
-from recovery.repositories import ClaimRepository, EndingRepository, ReplyRepository, Unit
-from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions, Work
+
+if TYPE_CHECKING:
+    from recovery.repositories import ReplyRepository, Unit
+    from recovery.repositories.public import Units
 
 R = TypeVar("R")
 
@@ -49,57 +49,65 @@ class FormerQuiet:
         warn("quiet", "It is always None. Use has_open() to see whether a queue has work.")
 
 
-class FormerMethods:
-    """A base of `Methods`. Each is one transaction, as it was."""
-
-    settings: Settings
-    _runner: Transactions | Savepoints
-    run = FormerRun.run
-    quiet = FormerQuiet.quiet
+class FormerTaskMethods:
+    """A base of `TaskRepository` and `Methods`. It imports the repositories late, because they import it."""
 
     @deprecated("Use finish() and claim(), or finish_batch() and claim_batch().")
     def finish_and_claim(
-        self, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
+        self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
     ) -> Claim | None:
-        from recovery.queue.finishes import report_finish
+        from recovery.repositories import ClaimRepository, EndingRepository
+        from recovery.repositories.tasks.finishes import report_finish
 
-        item = Finish(*checked_finish(claim, result, self.settings.result_bytes_max))
+        units: Units = self._units
+        item = Finish(*checked_finish(claim, result, units.settings.result_bytes_max))
 
-        def finish_and_claim(connection: sa.Connection) -> Claim | None:
-            unit = Unit(connection, self.settings)
+        def finish_and_claim(unit: Unit) -> Claim | None:
             (verdict,) = EndingRepository(unit).finish([item])
             if verdict.error is not None:
                 raise verdict.error
             return next(iter(ClaimRepository(unit).claim_batch(claim.owner, 1, queues)), None)
 
-        next_claim = self._runner.write(finish_and_claim)
+        next_claim = units.write(finish_and_claim)
         report_finish(claim)
         return next_claim
 
+
+class FormerOutboxMethods:
+    """A base of `OutboxRepository` and `Methods`."""
+
     @deprecated("Use claim_reply().")
-    def claim_reply_batch(self, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
+    def claim_reply_batch(self: Any, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
+        from recovery.repositories import ReplyRepository
+
+        units: Units = self._units
         checked_int(limit, "limit", 1, BATCH_MAX)
-
-        def claim(connection: sa.Connection) -> list[Delivery]:
-            return ReplyRepository(Unit(connection, self.settings)).claim_batch(owner, limit)
-
-        return self._runner.write(claim)
+        return units.write(lambda unit: ReplyRepository(unit).claim_batch(owner, limit))
 
     @deprecated("Use settle().")
-    def settle_batch(self, items: Iterable[Settlement]) -> list[Verdict]:
-        from recovery.queue.arguments import limited
+    def settle_batch(self: Any, items: Iterable[Settlement]) -> list[Verdict]:
+        from recovery.repositories import ReplyRepository
+        from recovery.repositories.arguments import limited
 
+        units: Units = self._units
         settlements = list(limited(items, "items"))
         if any(type(item) is not Settlement for item in settlements):
             raise InvalidEnvelope("Each item must be a Settlement.", field="items")
 
-        def settle(connection: sa.Connection) -> list[Verdict]:
-            outbox = ReplyRepository(Unit(connection, self.settings))
+        def settle(unit: Unit) -> list[Verdict]:
+            outbox = ReplyRepository(unit)
             # All at once, so that batches in opposite orders do not wait for each other.
             outbox.lock(_reply_id(item).removeprefix(REPLY_PREFIX) for item in settlements)
             return [_settle(outbox, item) for item in settlements]
 
-        return self._runner.write(settle)
+        return units.write(settle)
+
+
+class FormerMethods(FormerTaskMethods, FormerOutboxMethods):
+    """A base of `Methods`. Each is one transaction, as it was."""
+
+    run = FormerRun.run
+    quiet = FormerQuiet.quiet
 
 
 def _reply_id(item: Settlement) -> str:

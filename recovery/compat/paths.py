@@ -57,6 +57,8 @@ MOVED: Final = {
     "recovery.migrate": "recovery.storage.migrate",
     "recovery.overview": "recovery.operations.explain",
     "recovery.processes": "recovery.worker.pool.processes",
+    "recovery.queue.arguments": "recovery.repositories.arguments",
+    "recovery.queue.finishes": "recovery.repositories.tasks.finishes",
     "recovery.receiver": "recovery.queue.receiver",
     "recovery.repositories.old": "recovery.repositories.retention",
     "recovery.repositories.tokens": "recovery.repositories.access.tokens",
@@ -100,7 +102,7 @@ def install() -> None:
 
 
 def former_module(path: str) -> Callable[[str], Any]:
-    """Return the `__getattr__` of a package that took the place of a module, which is now at `path`."""
+    """Return the `__getattr__` of a module or a package whose earlier contents are now at `path`."""
 
     def attribute(name: str) -> Any:
         if name.startswith("__") or find_spec(f"{path.rpartition('.')[0]}.{name}") is not None:

@@ -8,15 +8,9 @@ from collections.abc import Sequence
 
 from recovery.model import states
 from recovery.model.workflows.approvals import YES
-from recovery.repositories import LookupRepository, Unit
-from recovery.repositories.journal import APPROVAL, COMMENT, EntryRow, JournalEntryRepository
+from recovery.repositories import Unit
+from recovery.repositories.entries import COMMENT, EntryRow, JournalEntryRepository
 from recovery.repositories.rows import StoredTaskRow
-
-
-def approval_questions(lookups: LookupRepository, entries: Sequence[EntryRow]) -> list[StoredTaskRow]:
-    """Return the questions for the approval of a task, in order, given its journal."""
-    task_ids = [entry.reason for entry in entries if entry.subject == APPROVAL]
-    return sorted(lookups.stored_batch(task_ids).values(), key=lambda row: row.number) if task_ids else []
 
 
 def about_approval(questions: Sequence[StoredTaskRow]) -> str:

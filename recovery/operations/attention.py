@@ -27,7 +27,7 @@ from recovery.operations.listing import list_queues
 from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import RESOLVE, RETRY, TASK
+from recovery.repositories.entries import RESOLVE, RETRY, TASK
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import has_state
 from recovery.repositories.workflows.notices import of_notice

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 import re
-from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
@@ -14,7 +13,7 @@ import sqlalchemy as sa
 
 from recovery.compat.fields import complete_fields
 from recovery.model import states
-from recovery.model.encoding.canonical import NOTICE_PREFIX, retried_task_id
+from recovery.model.encoding.canonical import NOTICE_PREFIX
 from recovery.model.encoding.display import NOT_PRINTABLE, printable, quoted_text  # noqa: F401 - released here
 from recovery.model.fields import shortened
 from recovery.model.inputs.costs import RequestCost
@@ -25,56 +24,37 @@ from recovery.model.workflows.steps import REMARKS, StepNote
 from recovery.operations.approval_status import (
     about_approval,
     approval_comment,
-    approval_questions,
     awaited_approval,
     comment_in,
 )
 from recovery.operations.attention import obstacle_in
-from recovery.operations.key_stories import place_in_line, with_blocking
+from recovery.operations.key_stories import place_in_line
 from recovery.operations.listing import find_task
 from recovery.operations.repeats import Repeats, folded
 from recovery.operations.step_status import (
-    TEXT_CHARACTERS,
-    StepCallRow,
     StepStatus,
     statuses,
     step_lines,
-    step_rows,
     uncertain_calls,
     waiting_for,
 )
-from recovery.repositories import JournalEntryRepository, LookupRepository, NoticeRepository, ReplyRepository, Unit
+from recovery.repositories import LookupRepository, ReplyRepository, Unit
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import (
-    CANCEL,
-    NOTICE,
-    REPLAY,
-    REPLY,
+from recovery.repositories.entries import (
     RESOLVE,
-    RETRY,
-    TASK,
-    Kind,
     TimedEntryRow,
-    kind_of,
 )
-from recovery.repositories.outbox import StoredReplyRow
-from recovery.repositories.rows import LeaseRow, StoredTaskRow
+from recovery.repositories.journal import CLOSED, NEW, RETRIED, history_of, numbered
+from recovery.repositories.rows import ReplyRow
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.queries import as_task
 from recovery.repositories.tasks.retry_plans import RetryPlanRepository, call_title, has_ended_badly
+from recovery.repositories.workflows.step_calls import TEXT_CHARACTERS
 from recovery.repositories.workflows.step_notes import notes_in
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import is_running
 from recovery.storage.settings import Settings
 
-Call = StepCallRow | StoredTaskRow
-"""What a task has waited for: the call of a step, or the question for its approval."""
-NEW: Final = "new"
-"""The state before a row exists."""
-RETRIED: Final = "retried"
-"""Not a state either: another task does the work again."""
-CLOSED: Final = "closed"
-"""Nor is this: a person has settled the case."""
 STEP_NUMBER: Final = re.compile(r"^step \d+")
 """How the reason of a wait begins."""
 ENDS: Final = {
@@ -124,8 +104,7 @@ class Explanation:
     cost: RequestCost | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
-        numbered = (replace(change, seq=seq, task_id=self.task_id) for seq, change in enumerate(self.timeline, 1))
-        complete_fields(self, timeline=tuple(numbered))
+        complete_fields(self, timeline=numbered(self.timeline, self.task_id))
 
     def __str__(self) -> str:
         facts = {
@@ -197,20 +176,15 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
     repository = LookupRepository(unit)
     row = repository.existing(task_id)
     (task,) = repository.with_retries([as_task(row)])
-    outbox = ReplyRepository(unit)
-    reply_row = outbox.stored(row.number)
-    reply = None if reply_row is None or reply_row.state == states.KEPT else outbox.as_reply(reply_row)
-    attempts = JournalEntryRepository(unit).of_message(row.number)
-    stored_steps = step_rows(repository, row.number)
-    approvals = approval_questions(repository, attempts)
-    calls: list[Call] = [*(step for step in stored_steps if step.caller == row.number), *approvals]
+    history = history_of(unit, row, task)
+    attempts, approvals = history.entries, history.approvals
+    reply = None if history.reply is None else ReplyRepository(unit).as_reply(history.reply)
     can_retry = has_ended_badly(task) and not (task.retried_as or task.caller)
     plan = RetryPlanRepository(unit).plans([task_id])[task_id] if can_retry else None
     notes = notes_in(attempts)
-    steps = statuses(stored_steps, notes, plan)
+    steps = statuses(history.steps, notes, plan)
     uncertain = () if plan is None else tuple(uncertain_calls(repository, plan))
-    notice, of_notice = _notice(unit, row, attempts) if task.is_question else (None, [])
-    timeline = [*_timeline(row, reply_row, task, attempts, calls), *of_notice]
+    notice = _notice(task_id, history.notice)
     (cost,) = BudgetRepository(unit).of_requests({row.root or row.number: row.budget_usd}).values()
     return Explanation(
         task_id=task_id,
@@ -234,7 +208,7 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
         reply=reply,
         notice=notice,
         comment=comment_in(attempts) or approval_comment(unit, approvals),
-        timeline=tuple(sorted(timeline, key=lambda change: change.at)),
+        timeline=history.timeline(),
         steps=steps,
         uncertain_calls=uncertain,
         retry_warnings=() if plan is None else plan.warnings(),
@@ -242,110 +216,8 @@ def explain(connection: sa.Connection, settings: Settings, text: str) -> Explana
     )
 
 
-def _notice(
-    unit: Unit, question: StoredTaskRow, entries: Sequence[TimedEntryRow]
-) -> tuple[Notice | None, list[Transition]]:
-    """Return the notice of a question, and its state changes."""
-    row = NoticeRepository(unit).stored(question.number)
-    if row is None:
-        return None, []
-    notice = Notice(NOTICE_PREFIX + question.task_id, row.state, row.attempts, row.last_error)
-    return notice, list(_changes(NOTICE, row, question.received_at, entries, row.last_error))
-
-
-def _timeline(
-    row: StoredTaskRow,
-    reply_row: StoredReplyRow | None,
-    task: Task,
-    attempts: Sequence[TimedEntryRow],
-    calls: Sequence[Call],
-) -> Iterator[Transition]:
-    """All state changes. The row has its last claim, the journal those before."""
-    is_resolution = task.state == states.DONE and task.resolved_at is not None
-    if not is_resolution:
-        of_task = _changes(TASK, row, row.received_at, attempts, task.reason, _first_state(task, calls, attempts))
-        yield from _with_wakes(list(with_blocking(row, of_task)), row, calls)
-    for action in attempts:
-        if action.subject in (RETRY, RESOLVE):
-            after = RETRIED if action.subject == RETRY else CLOSED
-            change = (NEW, states.DONE) if is_resolution else (task.state, after)
-            changes = (*change, action.owner or None, row.fence, row.attempts, action.reason or None)
-            yield Transition(action.ended_at, TASK, *changes)
-    if reply_row is not None and reply_row.state != states.KEPT:
-        yield from _changes(REPLY, reply_row, reply_row.created_at, attempts, reply_row.last_error)
-
-
-def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntryRow]) -> str:
-    if task.is_question:
-        return states.ASKED
-    holds_calls = any(entry.kind == Kind.HOLDS_CALLS for entry in entries)
-    if holds_calls or any(retried_task_id(call.message_id or "") for call in calls):
-        return states.SUSPENDED
-    return states.PENDING
-
-
-def _with_wakes(changes: Sequence[Transition], row: StoredTaskRow, calls: Sequence[Call]) -> Iterator[Transition]:
-    """Add when a suspended task became pending. The journal does not have that: it is when its last call ended."""
-    ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
-    was_woken = False
-    for change, following in zip(changes, [*changes[1:], None], strict=True):
-        yield replace(change, from_state=states.PENDING) if was_woken else change
-        was_claimed = following is not None and following.to_state == states.RUNNING
-        was_woken = change.to_state == states.SUSPENDED and (
-            was_claimed or row.state == states.PENDING or row.available_at > change.at
-        )
-        if was_woken:
-            at = min(row.available_at, math.inf if following is None else following.at)
-            at = max([change.at, *ends[: bisect_right(ends, at)][-1:]])
-            yield Transition(at, TASK, states.SUSPENDED, states.PENDING, None, change.fence, 0, None)
-
-
-def _changes(
-    subject: str,
-    row: LeaseRow | StoredReplyRow,
-    created_at: float,
-    entries: Sequence[TimedEntryRow],
-    reason: str | None,
-    state: str = states.PENDING,
-) -> Iterator[Transition]:
-    claimed = states.RUNNING if subject == TASK else states.SENDING
-    is_refused = row.state in (states.EXPIRED, states.HOP_LIMIT) or (row.state == states.FAILED and row.owner is None)
-    if row.ended_at == created_at and is_refused:
-        yield Transition(created_at, subject, NEW, row.state, None, 0, 0, reason)
-        return
-    yield Transition(created_at, subject, NEW, state, None, 0, 0, None)
-    attempts = [entry for entry in entries if entry.subject == subject or (entry.subject == REPLAY and subject != TASK)]
-    for number, attempt in enumerate(attempts, 1):
-        by = (attempt.owner or None, attempt.fence, attempt.attempt)
-        if attempt.subject == REPLAY:
-            yield Transition(attempt.ended_at, subject, states.DEAD, states.PENDING, *by, attempt.reason or None)
-            continue
-        yield Transition(
-            attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt.fence, attempt.attempt, attempts)
-        )
-        state = claimed
-        if kind_of(attempt) != Kind.RESUMED:  # Otherwise the same worker goes on.
-            state = states.SUSPENDED if kind_of(attempt) == Kind.SUSPENDED else states.PENDING
-            has_expired = kind_of(attempt) == Kind.LEASE_EXPIRED
-            end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
-            is_dead = any(after.subject == REPLAY for after in attempts[number : number + 1])
-            yield Transition(attempt.ended_at, subject, claimed, states.DEAD if is_dead else state, *end)
-    by = (row.owner, row.fence, row.attempts)
-    is_in_journal = row.fence <= max((entry.fence for entry in attempts), default=0)
-    if row.claimed_at is not None and not is_in_journal and row.state != states.PENDING:
-        yield Transition(row.claimed_at, subject, state, claimed, *by, _resumed(row.fence, row.attempts, attempts))
-        state = claimed
-    if row.ended_at is not None:
-        by_owner = state in (claimed, states.ASKED) and row.state not in (states.CANCELLED, states.EXPIRED)
-        owner = row.owner if by_owner else next((one.owner or None for one in entries if one.subject == CANCEL), None)
-        yield Transition(row.ended_at, subject, state, row.state, owner, row.fence, row.attempts, reason)
-
-
-def _resumed(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
-    """Say that the claim with this fence went on with the attempt before it."""
-    before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
-    goes_on = before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
-    return states.RESUMED if goes_on else None
+def _notice(task_id: str, row: ReplyRow | None) -> Notice | None:
+    return None if row is None else Notice(NOTICE_PREFIX + task_id, row.state, row.attempts, row.last_error)
 
 
 def _received(task: Task) -> str:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 import sqlalchemy as sa
 
-from recovery.repositories import CallerRepository, CancellationRepository, EndingRepository, KeyRepository, Unit
+from recovery.repositories import CallerRepository, EndingRepository, KeyRepository, Unit
+from recovery.repositories.public import Units
+from recovery.repositories.tasks.cancellations import CALLERS_MAX, cancel_calls
 from recovery.storage.settings import Settings
-from recovery.storage.transactions import Savepoints, Transactions, Work
+from recovery.storage.transactions import Transactions, Work
 
 T = TypeVar("T")
-CALLERS_MAX: Final = 100
-"""Of one transaction."""
 
 
 def sweep(transactions: Transactions, settings: Settings) -> None:
@@ -29,7 +29,7 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
             transactions.write(partial(mend, overlooked[first : first + CALLERS_MAX]), repeatable=True)
 
     ended = transactions.read(lambda connection: callers(connection).ended_with_open_calls(), by_index=True)
-    cancel_calls(transactions, settings, ended, None)
+    cancel_calls(Units(transactions, settings), ended, None)
     in_batches(
         lambda connection: callers(connection).suspended_without_calls(),
         lambda numbers, connection: callers(connection).wake(numbers),
@@ -38,13 +38,3 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
         lambda connection: KeyRepository(Unit(connection, settings)).abandoned(),
         lambda names, connection: EndingRepository(Unit(connection, settings)).pass_keys(names),
     )
-
-
-def cancel_calls(runner: Transactions | Savepoints, settings: Settings, callers: Sequence[int], by: str | None) -> None:
-    """Cancel the open calls of tasks that have ended, and theirs."""
-
-    def cancel(connection: sa.Connection) -> list[int]:
-        return CancellationRepository(Unit(connection, settings)).cancel_calls(callers[:CALLERS_MAX], by)
-
-    while callers:
-        callers = [*runner.write(cancel), *callers[CALLERS_MAX:]]

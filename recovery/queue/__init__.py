@@ -1,9 +1,9 @@
 """`Queue`, `AsyncQueue` and `Receiver`: every method that callers use."""
 
+from recovery.queue.group_commits import ROW_LOCK_SECONDS
 from recovery.queue.queue import (
     NOT_ENDED,
     POLL_SECONDS,
-    ROW_LOCK_SECONDS,
     WAIT_SECONDS_MAX,
     PrincipalMethods,
     Queue,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from os import PathLike
-from typing import Any, Final, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Final, Self, Unpack, cast, overload
 
 import sqlalchemy as sa
 
@@ -29,37 +29,36 @@ from recovery.model.validation import checked_seconds
 from recovery.operations import maintenance
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
+from recovery.queue.group_commits import GroupCommits
 from recovery.queue.joining import AsyncBind, AsyncJoined, CallerCheck, is_async, joined
-from recovery.queue.methods import GroupCommits, Methods
+from recovery.queue.methods import Methods
 from recovery.queue.runtime import NOT_OFFERED, DatabaseRuntime, Runtime
 from recovery.queue.waking import Alarm, Watches
 from recovery.repositories import ClaimRepository, ReplyRepository, Unit
 from recovery.storage import watcher
 from recovery.storage.database import Database
-from recovery.storage.group_commit import GroupCommit
 from recovery.storage.sessions import Bind
 from recovery.storage.settings import SettingsArguments, is_service, url_or_default
 from recovery.storage.urls import read_url
 
-T = TypeVar("T")
-R = TypeVar("R")
-ROW_LOCK_SECONDS: Final = 0.1
-"""How long calls that share a transaction wait for a row that one of them needs."""
 WAIT_SECONDS_MAX: Final = 31_622_400.0
 POLL_SECONDS: Final = (0.05, 0.5)
 """How long `wait` sleeps unless it is woken: at first, and at most."""
 
 
 class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
-    """Messages, tasks and replies in one database. Threads that call `receive` or `finish` at once share a COMMIT."""
+    """Messages, tasks and replies in one database.
+
+    It has the methods of the repositories, and runs each in a transaction of its own: what a method has changed is
+    durable when it returns. Threads that call `send`, `receive` or `finish` at once share a COMMIT.
+    """
 
     # `RemoteQueue` registers itself as a Queue: hence ABCMeta.
 
     def __init__(self, engine: sa.Engine, *, lazy: bool = False, **settings: Unpack[SettingsArguments]) -> None:
         """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. You dispose of it yourself."""
         Database.__init__(self, engine, lazy=lazy, **settings)
-        group_commits = GroupCommits(_group_commit(self._store_messages), _group_commit(self._finish))
-        Methods.__init__(self, self.settings, self._transactions, group_commits)
+        Methods.__init__(self, self.settings, self._transactions, GroupCommits(lambda: self._units))
         self._check_caller = CallerCheck(self._transactions)
         watches = Watches(self._transactions, self.settings)
         self.runtime: Runtime = DatabaseRuntime(self._transactions, self.settings, watches)
@@ -185,16 +184,12 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
             return repository(unit).update_if_overdue(task_id)
 
         updated = 0
-        for task_id in self._read(lambda unit: repository(unit).overdue_ids(), by_index=True):
+        for task_id in self._units.read(lambda unit: repository(unit).overdue_ids(), by_index=True):
             try:
-                updated += self._write(update)
+                updated += self._units.write(update)
             except StatementFailed as error:  # Every other error speaks of the database, not of this row.
                 unsettled.append(Unsettled(repository.subject, task_id, type(error.__cause__ or error).__name__))
         return updated
-
-
-def _group_commit(write: Callable[[Sequence[T], float | None], list[R]]) -> GroupCommit[T, R]:
-    return GroupCommit(lambda item: write([item], None)[0], lambda items: write(items, ROW_LOCK_SECONDS))
 
 
 def receive_each(

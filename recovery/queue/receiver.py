@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Self, Unpack
+from typing import Self, Unpack
 
 import sqlalchemy as sa
 
 from recovery.compat.methods import FormerRun
-from recovery.errors import SchemaMismatch
 from recovery.model.messages import Receipt
-from recovery.repositories import EffectRepository, Unit
-from recovery.repositories.receipts import Apply, check_apply
-from recovery.storage import backends
+from recovery.repositories.public import Units, repository_in
+from recovery.repositories.receipts import Apply, ReceiptRepository, check_apply
 from recovery.storage.database import Database
 from recovery.storage.settings import SettingsArguments
 
@@ -43,37 +41,16 @@ class Receiver(Database, FormerRun):
         it raises, nothing is stored. The same reply again returns `duplicate=True` without a call. Raises
         PayloadCollision for the same id with another payload.
         """
-        apply = with_own_errors(apply or self._apply)
-        return self._transactions.write(
-            lambda connection: self._effects(connection).accept(reply_id, payload, apply),
-            repeatable=True,
-            by_index=False,
-        )
+        return self._receipts.accept(reply_id, payload, apply or self._apply)
 
     def seen(self, reply_id: str) -> bool:
         """Whether the receipt of a reply is stored. Ask this before you deliver a dead reply again."""
-        return self._transactions.read(lambda connection: self._effects(connection).seen(reply_id), by_index=True)
+        return self._receipts.seen(reply_id)
 
     def effect_count(self) -> int:
         """Return how many replies are stored. Each has taken effect once."""
-        return self._transactions.read(lambda connection: self._effects(connection).effect_count())
+        return self._receipts.effect_count()
 
-    def _effects(self, connection: sa.Connection) -> EffectRepository:
-        return EffectRepository(Unit(connection, self.settings))
-
-
-def with_own_errors(apply: Apply | None) -> Apply | None:
-    """Return `apply` such that a missing table of its own is not taken for one that `recovery migrate` creates."""
-    check_apply(apply)
-    if apply is None:
-        return None
-
-    def call(connection: sa.Connection, reply_id: str, payload: str) -> Any:
-        try:
-            return apply(connection, reply_id, payload)
-        except sa.exc.DBAPIError as error:
-            if isinstance(backends.translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
-                raise SchemaMismatch("`apply` uses a table or column that does not exist. Create it.") from error
-            raise
-
-    return call
+    @property
+    def _receipts(self) -> ReceiptRepository:
+        return repository_in(Units(self._transactions, self.settings), ReceiptRepository)

@@ -64,7 +64,13 @@ from recovery.model.validation import (
 )
 from recovery.operations.explain import Explanation
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
-from recovery.queue.arguments import (
+from recovery.queue.queue import receive_each
+from recovery.queue.runtime import NOT_OFFERED
+from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
+from recovery.remote.protocol import from_json, in_path
+from recovery.remote.runtime import RemoteRuntime
+from recovery.remote.service import RemoteService, checked_task_id, worker_name
+from recovery.repositories.arguments import (
     DEFAULT_MAX_ATTEMPTS,
     DEFAULT_PRIORITY,
     checked_page,
@@ -73,12 +79,6 @@ from recovery.queue.arguments import (
     messages_to_send,
     task_filter,
 )
-from recovery.queue.queue import receive_each
-from recovery.queue.runtime import NOT_OFFERED
-from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
-from recovery.remote.protocol import from_json, in_path
-from recovery.remote.runtime import RemoteRuntime
-from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.repositories.tasks.retries import bulk_refusal
 from recovery.repositories.tasks.retry_plans import call_title, only_attempt_warning
 

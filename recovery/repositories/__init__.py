@@ -1,22 +1,22 @@
-"""The rules and their SQL. A repository works in the `Unit` that it is given, and never commits.
+"""The repositories. None of them commits.
 
-These classes trust their arguments and their transaction. The ones that users call, such as `recovery.TaskRepository`,
-check both first: see `recovery.queue.repositories`.
+Users call `InboxRepository`, `TaskRepository`, `OutboxRepository`, `JournalRepository` and `ReceiptRepository`, which
+check their arguments, and give each call a savepoint. The others have the rules and their SQL: they work in the `Unit`
+that they are given, and trust their transaction.
 """
 
-from typing import TYPE_CHECKING
-
-from recovery.compat.paths import former_module
 from recovery.repositories.access.tokens import TokenRepository
 from recovery.repositories.access.webhooks import WebhookRepository
+from recovery.repositories.entries import JournalEntryRepository
 from recovery.repositories.exchange import ExchangeRepository
-from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import JournalEntryRepository
+from recovery.repositories.inbox import InboxRepository, MessageRepository
+from recovery.repositories.journal import JournalRepository
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.logs import LogRepository
-from recovery.repositories.outbox import ReplyRepository
+from recovery.repositories.outbox import OutboxRepository
 from recovery.repositories.readiness import ReadinessRepository
-from recovery.repositories.receipts import EffectRepository
+from recovery.repositories.receipts import EffectRepository, ReceiptRepository
+from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.retention import RetentionRepository
 from recovery.repositories.schedules import ScheduleRepository
 from recovery.repositories.tasks.callers import CallerRepository
@@ -26,6 +26,7 @@ from recovery.repositories.tasks.continuations import ContinuationRepository
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.lists import ListRepository
 from recovery.repositories.tasks.lookups import LookupRepository
+from recovery.repositories.tasks.repository import TaskRepository
 from recovery.repositories.tasks.resolutions import ResolutionRepository
 from recovery.repositories.tasks.retries import RetryRepository
 from recovery.repositories.tasks.retry_plans import RetryPlanRepository
@@ -43,15 +44,19 @@ __all__ = [
     "EffectRepository",
     "EndingRepository",
     "ExchangeRepository",
+    "InboxRepository",
     "JournalEntryRepository",
+    "JournalRepository",
     "KeyRepository",
     "ListRepository",
     "LogRepository",
     "LookupRepository",
     "MessageRepository",
     "NoticeRepository",
+    "OutboxRepository",
     "QuestionRepository",
     "ReadinessRepository",
+    "ReceiptRepository",
     "ReplyRepository",
     "ResolutionRepository",
     "RetentionRepository",
@@ -59,11 +64,9 @@ __all__ = [
     "RetryRepository",
     "ScheduleRepository",
     "StepRepository",
+    "TaskRepository",
     "TokenRepository",
     "Unit",
     "WebhookRepository",
     "WorkerRepository",
 ]
-
-if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
-    __getattr__ = former_module("recovery.queue.repositories")  # `TaskRepository` and the like are the public ones.

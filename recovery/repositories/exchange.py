@@ -12,7 +12,7 @@ from recovery.model.validation import checked_text
 from recovery.model.workflows.new_steps import StepRefused
 from recovery.model.workflows.steps import NewStep
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import Kind
+from recovery.repositories.entries import Kind
 from recovery.repositories.keys import KeyRepository, keys_of
 from recovery.repositories.logs import LogRepository
 from recovery.repositories.rows import IdentifiedTaskRow, TaskRow

@@ -1,175 +1,209 @@
-"""The journal: attempts that ended without ending their task or delivery.
-
-It also has who cancelled or retried a task, or delivered a reply again. The row of a task or reply has only its last
-claim; `explain` puts both together.
-"""
+"""`JournalRepository`: the history of a task. Its rows have the last claim, and the entries of the journal the rest."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from enum import StrEnum
-from typing import Final
+import math
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
 
-import sqlalchemy as sa
-
+from recovery.compat.paths import former_module
 from recovery.model import states
-from recovery.repositories.base import Repository
-from recovery.repositories.rows import LeaseRow, NumberedRow, StoredTaskRow
-from recovery.storage.clock import NOW_ONCE
+from recovery.model.encoding.canonical import retried_task_id
+from recovery.model.messages import Task, Transition
+from recovery.repositories.entries import (
+    APPROVAL,
+    CANCEL,
+    NOTICE,
+    REPLAY,
+    REPLY,
+    RESOLVE,
+    RETRY,
+    TASK,
+    JournalEntryRepository,
+    Kind,
+    TimedEntryRow,
+    kind_of,
+)
+from recovery.repositories.public import PublicRepository
+from recovery.repositories.replies import ReplyRepository, StoredReplyRow
+from recovery.repositories.rows import LeaseRow, ReplyRow, StoredTaskRow
+from recovery.repositories.tasks.lookups import LookupRepository
+from recovery.repositories.tasks.queries import as_task
+from recovery.repositories.unit import Unit
+from recovery.repositories.workflows.notices import NoticeRepository
+from recovery.repositories.workflows.step_calls import StepCallRow, step_rows
 
-TASK: Final = "task"
-REPLY: Final = "reply"
-NOTICE: Final = "notice"
-CANCEL: Final = "cancel"
-RETRY: Final = "retry"
-REPLAY: Final = "replay"
-RESOLVE: Final = "resolve"
-"""Subjects of entries. The last four say who has done this, and why."""
-APPROVAL: Final = "approval"
-"""An entry of a task for each question that has asked for its approval."""
-COMMENT: Final = "comment"
-"""An entry of a question: `reason` is what the person wrote beside the answer."""
-BUDGET: Final = "budget"
-"""An entry of a root: the budget of its chain begins again at the task whose number is in `fence`."""
-DATABASE: Final = "database"
-"""The subject of entries with the number 0: tasks were deleted, or a copy was restored."""
-RESTORE: Final = "restore"
-"""The subject of another such entry, which only a restore makes."""
-UPGRADE: Final = "upgrade"
-"""The subject of one more such entry: the tables of release 905cba8 were converted."""
-
-
-class Kind(StrEnum):
-    """How an attempt ended. Its reason cannot say that, because users write reasons too."""
-
-    FAILED = "failed"
-    RELEASED = "released"
-    LEASE_EXPIRED = "lease_expired"
-    RESUMED = "resumed"
-    SUSPENDED = "suspended"
-    SLEPT = "slept"
-    """A step has left the task pending: a sleep, or calls that had all ended."""
-    FUNCTION_UNKNOWN = "function_unknown"
-    FUNCTION_PAUSED = "function_paused"
-    """These two are released without having run: see `Declined`."""
-    CASCADE = "cascade"
-    """Of a cancellation: it only follows from the end of the task's caller."""
-    HOLDS_CALLS = "holds_calls"
-    """Of an approval: the calls of a retry are sent again only after its yes."""
+Call = StepCallRow | StoredTaskRow
+"""What a task has waited for: the call of a step, or the question for its approval."""
+NEW: Final = "new"
+"""The state before a row exists."""
+RETRIED: Final = "retried"
+"""Not a state either: another task does the work again."""
+CLOSED: Final = "closed"
+"""Nor is this: a person has settled the case."""
 
 
-KIND_BY_REASON: Final = {
-    states.RELEASED: Kind.RELEASED,
-    states.RESTORED: Kind.RELEASED,
-    states.LEASE_EXPIRED: Kind.LEASE_EXPIRED,
-    states.DELIVERY_LEASE_EXPIRED: Kind.LEASE_EXPIRED,
-    states.RESUMED: Kind.RESUMED,
-}
-"""Only for entries without a kind, as release 2c0ea14 writes them."""
+class JournalRepository(PublicRepository):
+    """Reads the history of tasks in your transaction."""
+
+    def of(self, task_id: str) -> list[Transition]:
+        """Return the state changes of a task and of its reply, the oldest first. An unknown id has none."""
+
+        def read(unit: Unit) -> list[Transition]:
+            row = LookupRepository(unit).stored(task_id)
+            return [] if row is None else list(history_of(unit, row, as_task(row)).timeline())
+
+        return self._units.read(read, by_index=True)
 
 
-class EntryRow(NumberedRow):
-    """What an entry says."""
+@dataclass(frozen=True, slots=True)
+class History:
+    """The rows that say what has happened to a task. `approvals` are the questions for its approval, in order."""
 
-    subject: str
-    fence: int
-    owner: str
-    kind: str | None
-    reason: str
+    row: StoredTaskRow
+    task: Task
+    entries: Sequence[TimedEntryRow]
+    steps: Sequence[StepCallRow]
+    approvals: Sequence[StoredTaskRow]
+    reply: StoredReplyRow | None
+    notice: ReplyRow | None
+
+    def timeline(self) -> tuple[Transition, ...]:
+        """Return all state changes, the oldest first."""
+        changes = list(self._of_task())
+        if (reply := self.reply) is not None:
+            changes += _changes(REPLY, reply, reply.created_at, self.entries, reply.last_error)
+        if (notice := self.notice) is not None:
+            changes += _changes(NOTICE, notice, self.row.received_at, self.entries, notice.last_error)
+        return numbered(sorted(changes, key=lambda change: change.at), self.row.task_id)
+
+    def _of_task(self) -> Iterator[Transition]:
+        row, task, entries = self.row, self.task, self.entries
+        is_resolution = task.state == states.DONE and task.resolved_at is not None
+        if not is_resolution:
+            calls: list[Call] = [*(step for step in self.steps if step.caller == row.number), *self.approvals]
+            changes = _changes(TASK, row, row.received_at, entries, task.reason, _first_state(task, calls, entries))
+            yield from _with_wakes(_with_blocking(row, changes), row, calls)
+        for action in entries:
+            if action.subject in (RETRY, RESOLVE):
+                after = RETRIED if action.subject == RETRY else CLOSED
+                change = (NEW, states.DONE) if is_resolution else (task.state, after)
+                details = (*change, action.owner or None, row.fence, row.attempts, action.reason or None)
+                yield Transition(action.ended_at, TASK, *details)
 
 
-class TimedEntryRow(EntryRow):
-    """A whole entry."""
+def history_of(unit: Unit, row: StoredTaskRow, task: Task) -> History:
+    """Read the history of a task, given its row and its record."""
+    lookups = LookupRepository(unit)
+    reply = ReplyRepository(unit).stored(row.number)
+    entries = JournalEntryRepository(unit).of_message(row.number)
+    question_ids = [entry.reason for entry in entries if entry.subject == APPROVAL]
+    questions = list(lookups.stored_batch(question_ids).values()) if question_ids else []
+    return History(
+        row=row,
+        task=task,
+        entries=entries,
+        steps=step_rows(lookups, row.number),
+        approvals=sorted(questions, key=lambda question: question.number),
+        reply=None if reply is None or reply.state == states.KEPT else reply,
+        notice=NoticeRepository(unit).stored(row.number) if task.is_question else None,
+    )
 
-    attempt: int
-    claimed_at: float
-    ended_at: float
+
+def numbered(timeline: Iterable[Transition], task_id: str) -> tuple[Transition, ...]:
+    """Give each state change its position, and the id of its task."""
+    return tuple(replace(change, seq=seq, task_id=task_id) for seq, change in enumerate(timeline, 1))
 
 
-def kind_of(entry: EntryRow) -> str:
-    """Return how the attempt of an entry ended. A newer release may have written a kind that is not in `Kind`."""
-    return str(entry.kind or KIND_BY_REASON.get(entry.reason, Kind.FAILED))
+def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Transition]:
+    """Add the wait for its key to the state changes of a task."""
+    first, *later = changes
+    if row.key is None or row.key_taken_at == row.received_at or first.to_state in states.TASK_ENDED:
+        return [first, *later]
+    blocked = replace(first, to_state=states.BLOCKED)
+    if row.key_taken_at is not None:
+        return [blocked, replace(first, at=row.key_taken_at, from_state=states.BLOCKED), *later]
+    if row.ended_at is None:
+        return [blocked]
+    if row.ended_at == row.received_at:
+        return [replace(later[-1], from_state=first.from_state)]
+    return [blocked, replace(later[-1], from_state=states.BLOCKED)]
 
 
-def comment_of(journal: sa.Table, number: sa.ColumnElement[int]) -> sa.ScalarSelect[str]:
-    """The comment on the answer to the question with this number."""
-    return sa.select(journal.c.reason).where(journal.c.number == number, journal.c.subject == COMMENT).scalar_subquery()
+def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntryRow]) -> str:
+    if task.is_question:
+        return states.ASKED
+    holds_calls = any(entry.kind == Kind.HOLDS_CALLS for entry in entries)
+    if holds_calls or any(retried_task_id(call.message_id or "") for call in calls):
+        return states.SUSPENDED
+    return states.PENDING
 
 
-class JournalEntryRepository(Repository):
-    """Adds and reads the entries of the journal."""
+def _with_wakes(changes: Sequence[Transition], row: StoredTaskRow, calls: Sequence[Call]) -> Iterator[Transition]:
+    """Add when a suspended task became pending. The journal does not have that: it is when its last call ended."""
+    ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
+    was_woken = False
+    for change, following in zip(changes, [*changes[1:], None], strict=True):
+        yield replace(change, from_state=states.PENDING) if was_woken else change
+        was_claimed = following is not None and following.to_state == states.RUNNING
+        was_woken = change.to_state == states.SUSPENDED and (
+            was_claimed or row.state == states.PENDING or row.available_at > change.at
+        )
+        if was_woken:
+            at = min(row.available_at, math.inf if following is None else following.at)
+            at = max([change.at, *ends[: bisect_right(ends, at)][-1:]])
+            yield Transition(at, TASK, states.SUSPENDED, states.PENDING, None, change.fence, 0, None)
 
-    def add(
-        self,
-        subject: str,
-        rows: Sequence[LeaseRow],
-        reason: str,
-        *,
-        ended_at: float | None = None,
-        kind: Kind = Kind.FAILED,
-    ) -> None:
-        """Note that the last attempt of each row ended, by default now. The rows are as they were before."""
-        self.add_each(subject, [(row, reason, kind) for row in rows], ended_at=ended_at)
 
-    def add_each(
-        self, subject: str, ended: Sequence[tuple[LeaseRow, str, Kind]], *, ended_at: float | None = None
-    ) -> None:
-        """The same with a reason and a kind for each row."""
-        attempts = [
-            {
-                "number": row.number,
-                "subject": subject,
-                "fence": row.fence,
-                "attempt": row.attempts,
-                "owner": row.owner,
-                "claimed_at": row.claimed_at,
-                "ended_at": row.now if ended_at is None else ended_at,
-                "reason": reason,
-                "kind": kind.value,
-            }
-            for row, reason, kind in ended
-        ]
-        self.insert(self.tables.journal, attempts)
+def _changes(
+    subject: str,
+    row: LeaseRow | StoredReplyRow,
+    created_at: float,
+    entries: Sequence[TimedEntryRow],
+    reason: str | None,
+    state: str = states.PENDING,
+) -> Iterator[Transition]:
+    claimed = states.RUNNING if subject == TASK else states.SENDING
+    is_refused = row.state in (states.EXPIRED, states.HOP_LIMIT) or (row.state == states.FAILED and row.owner is None)
+    if row.ended_at == created_at and is_refused:
+        yield Transition(created_at, subject, NEW, row.state, None, 0, 0, reason)
+        return
+    yield Transition(created_at, subject, NEW, state, None, 0, 0, None)
+    attempts = [entry for entry in entries if entry.subject == subject or (entry.subject == REPLAY and subject != TASK)]
+    for number, attempt in enumerate(attempts, 1):
+        by = (attempt.owner or None, attempt.fence, attempt.attempt)
+        if attempt.subject == REPLAY:
+            yield Transition(attempt.ended_at, subject, states.DEAD, states.PENDING, *by, attempt.reason or None)
+            continue
+        yield Transition(
+            attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt.fence, attempt.attempt, attempts)
+        )
+        state = claimed
+        if kind_of(attempt) != Kind.RESUMED:  # Otherwise the same worker goes on.
+            state = states.SUSPENDED if kind_of(attempt) == Kind.SUSPENDED else states.PENDING
+            has_expired = kind_of(attempt) == Kind.LEASE_EXPIRED
+            end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
+            is_dead = any(after.subject == REPLAY for after in attempts[number : number + 1])
+            yield Transition(attempt.ended_at, subject, claimed, states.DEAD if is_dead else state, *end)
+    by = (row.owner, row.fence, row.attempts)
+    is_in_journal = row.fence <= max((entry.fence for entry in attempts), default=0)
+    if row.claimed_at is not None and not is_in_journal and row.state != states.PENDING:
+        yield Transition(row.claimed_at, subject, state, claimed, *by, _resumed(row.fence, row.attempts, attempts))
+        state = claimed
+    if row.ended_at is not None:
+        by_owner = state in (claimed, states.ASKED) and row.state not in (states.CANCELLED, states.EXPIRED)
+        owner = row.owner if by_owner else next((one.owner or None for one in entries if one.subject == CANCEL), None)
+        yield Transition(row.ended_at, subject, state, row.state, owner, row.fence, row.attempts, reason)
 
-    def add_action(self, subject: str, row: LeaseRow, by: str | None, why: str | None) -> None:
-        """Note who has done this with a locked row. `owner` is empty if nobody is named."""
-        self.add_actions(subject, [row], by, why)
 
-    def add_actions(
-        self, subject: str, rows: Sequence[LeaseRow], by: str | None, why: str | None, kind: Kind | None = None
-    ) -> None:
-        """The same for many rows."""
-        action = {"subject": subject, "owner": by or "", "reason": why or "", "kind": kind and kind.value}
-        entries = [
-            dict(action, number=row.number, fence=row.fence, attempt=row.attempts, claimed_at=row.now, ended_at=row.now)
-            for row in rows
-        ]
-        self.insert(self.tables.journal, entries)
+def _resumed(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
+    """Say that the claim with this fence went on with the attempt before it."""
+    before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
+    goes_on = before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
+    return states.RESUMED if goes_on else None
 
-    def add_budgets(self, retries: Iterable[StoredTaskRow]) -> None:
-        """Let the budget of each chain begin again at a retry, given as its stored row."""
-        unused = {"attempt": 0, "owner": "", "reason": ""}
-        entries = [
-            {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
-            for row in retries
-        ]
-        self.insert(self.tables.journal, [entry | unused for entry in entries])
 
-    def is_retained(self, seconds: float) -> bool:
-        """Whether all rows count as younger than this. The age of those of release 905cba8 begins at the upgrade."""
-        journal = self.tables.journal
-        upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
-        return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
-
-    def last_restore(self) -> int | None:
-        """Return the first fence after the last restore, if there was one. No other copy of the database has it."""
-        journal = self.tables.journal
-        fences = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == 0, journal.c.subject == RESTORE)
-        fence: int | None = self.connection.execute(fences).scalar()
-        return fence
-
-    def of_message(self, number: int) -> list[TimedEntryRow]:
-        """Return the attempts at a task and at its delivery, oldest first."""
-        journal = self.tables.journal
-        attempts = sa.select(journal).where(journal.c.number == number).order_by(journal.c.claimed_at, journal.c.fence)
-        return self.fetch(TimedEntryRow, attempts)
+if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
+    __getattr__ = former_module("recovery.repositories.entries")

@@ -19,7 +19,7 @@ from recovery.model.encoding.canonical import own_message_id
 from recovery.model.messages import Claim, Delivery
 from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import JournalEntryRepository, Kind
+from recovery.repositories.entries import JournalEntryRepository, Kind
 from recovery.repositories.rows import ClaimableRow, LeaseRow, MessageRow, NamedReplyRow, NamedTaskRow
 from recovery.repositories.unit import Unit
 from recovery.storage import backends

@@ -1,109 +1,42 @@
-"""The outbox: the result of each ended task, and its reply, which dispatchers claim and deliver."""
+"""`OutboxRepository`: what users call to claim, settle and read replies. `replies` has the rules and the SQL."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import replace
-from functools import cache
-from typing import Any, ClassVar, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
-import sqlalchemy as sa
-
-from recovery.errors import InvalidEnvelope, NotFound, WrongState
-from recovery.model import states
+from recovery.compat.deprecation import takes_settle
+from recovery.compat.methods import FormerOutboxMethods
+from recovery.compat.paths import former_module
 from recovery.model.durations import Duration
-from recovery.model.encoding.canonical import (
-    REPLY_PREFIX,
-    own_message_id,
-    reply_id,
-    reply_payload,
-    retried_task_id,
-    task_id,
+from recovery.model.encoding.canonical import NOTICE_PREFIX, REPLY_PREFIX
+from recovery.model.messages import (
+    Actor,
+    Delivery,
+    Reply,
 )
-from recovery.model.messages import Delivery, Reply
-from recovery.model.validation import checked_delay, checked_int, checked_names, checked_text, is_text_key, safe_text
-from recovery.repositories.base import Change, Repository
-from recovery.repositories.journal import REPLAY, REPLY, JournalEntryRepository, Kind
-from recovery.repositories.leases import Leases, claimable_rows
-from recovery.repositories.rows import ClaimableRow, MessageRow, NamedReplyRow, ReplyRow
+from recovery.repositories.public import PublicRepository
+from recovery.repositories.replies import ReplyRepository
+from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.unit import Unit
-from recovery.storage import topics
-from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables, in_state
-
-REPLIES_MAX: Final = 100_000
-ABSENT_SECONDS: Final = 1.0
-"""How long to wait for a receiver that cannot be reached."""
-GIVE_UP_SECONDS: Final = 259_200.0
-"""3 days: without `delivery_attempts`, a delivery is tried for that long."""
-OF_MESSAGE: Final = ("task_id", "sender", "message_id", "parent", "root")
-"""The columns of the message that a reply is made from."""
+from recovery.repositories.workflows.notices import NoticeRepository
 
 
-class ReplyContentRow(MessageRow):
-    """What the payload of a reply is made from. `status` is the state of its task."""
+class OutboxRepository(PublicRepository, FormerOutboxMethods):
+    """Claims, settles and reads replies in your transaction. Nothing is durable until you commit."""
 
-    parent: int | None
-    root: int | None
-    status: str
-    result: str
-    recipient: str
+    @takes_settle
+    def claim_reply(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
+        """Claim the reply that has waited longest, or return None if there is none.
 
+        `recipients` are the names whose replies are wanted: by default the `principal` of the settings, and
+        without one all.
+        """
+        return self._units.write(lambda unit: ReplyRepository(unit).claim(owner, recipients))
 
-class ClaimableReplyRow(ClaimableRow, ReplyContentRow):
-    """A reply that a claim has locked."""
-
-
-class StoredReplyRow(ReplyContentRow):
-    """A whole reply. One that is only `kept` has no recipient, and is never shown as a reply."""
-
-    state: str
-    fence: int
-    owner: str | None
-    attempts: int
-    available_at: float
-    claimed_at: float | None
-    lease_until: float | None
-    ended_at: float | None
-    last_error: str | None
-    created_at: float
-
-
-class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
-    """The locks and claims of replies."""
-
-    subject = REPLY
-    id_prefix: ClassVar[str] = REPLY_PREFIX
-    claimed_state = states.SENDING
-    open_states = (states.SENDING,)
-    state_row = ReplyRow
-    named_row = NamedReplyRow
-
-    def __init__(self, unit: Unit) -> None:
-        super().__init__(unit, self.table_in(unit.settings.tables))
-
-    @staticmethod
-    def table_in(tables: Tables) -> sa.Table:
-        """Return the table whose rows are delivered."""
-        return tables.outbox
-
-    def topic_of(self, row: ReplyRow) -> str:
-        return topics.OUTBOX
-
-
-class DeliveryRepository(Repository):
-    """What becomes of a claimed delivery. Replies and the notices of questions each give it their `leases`."""
-
-    def __init__(self, leases: ReplyLeases) -> None:
-        super().__init__(leases.unit)
-        self.leases, self.table = leases, leases.table
-
-    def renew(self, delivery: Delivery) -> Delivery:
-        """Start a new lease."""
-        row = self.leases.lock_valid(self._task_id(delivery), delivery)
-        lease_until = row.now + self.settings.delivery_lease_seconds
-        self.update(self.table, [row], lease_until=lease_until)
-        return replace(delivery, lease_until=lease_until)
+    def renew_reply(self, delivery: Delivery) -> Delivery:
+        """Start a new lease now, and return the delivery with it. Raises Fenced if it is not valid any more."""
+        return self._units.write(lambda unit: ReplyRepository(unit).deliveries.renew(delivery), repeatable=True)
 
     def settle(
         self,
@@ -115,246 +48,50 @@ class DeliveryRepository(Repository):
         reached: bool = True,
         delay: Duration = 0.0,
     ) -> str:
-        """Store the outcome of a delivery. Return the new state."""
-        if {type(delivered), type(permanent), type(reached)} != {bool}:
-            raise InvalidEnvelope("delivered, permanent and reached must be True or False.", field="delivered")
-        delay = checked_delay(delay)
-        text = safe_text("no reason given" if error is None else error)
-        row = self.leases.lock_valid(self._task_id(delivery), delivery)
-        if delivered:
-            return self._end(states.SENT, row, None)
-        if not reached:
-            # Not in the journal: this can happen every second for days.
-            again: dict[str, Any] = {"available_at": row.now + max(ABSENT_SECONDS, delay), "attempts": row.attempts - 1}
-            self.update(self.table, [row], state=states.PENDING, lease_until=None, last_error=text, **again)
-            return states.PENDING
-        if permanent:
-            return self._end(states.DEAD, row, text)
-        after_backoff = row.now + self.settings.delivery_backoff_seconds(row.attempts)
-        return self._end_attempt(row, max(after_backoff, row.now + delay), text)
+        """Store the outcome of a delivery. Return the new state: sent, pending or dead.
 
-    def update_overdue(self, rows: Sequence[ReplyRow]) -> None:
-        """End the attempts of locked rows whose lease has expired."""
-        for row in rows:
-            self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED, Kind.LEASE_EXPIRED)
-
-    def _end_attempt(self, row: ReplyRow, available_at: float, error: str, kind: Kind = Kind.FAILED) -> str:
-        """Try again, or give up (clause 7.10)."""
-        failing_since = row.claimed_at if row.failing_since is None else row.failing_since
-        assert failing_since is not None  # The row is claimed.
-        attempts_max = self.settings.delivery_attempts
-        if row.now - failing_since >= GIVE_UP_SECONDS if attempts_max is None else row.attempts >= attempts_max:
-            return self._end(states.DEAD, row, error)
-        self.leases.give_back([row], available_at, error, kind, failing_since=failing_since)
-        return states.PENDING
-
-    def _end(self, state: str, row: ReplyRow, error: str | None) -> str:
-        self.update(self.table, [row], state=state, lease_until=None, ended_at=row.now, last_error=error)
-        return state
-
-    def revive(self, row: ReplyRow, by: str | None, why: str | None) -> None:
-        """Make a locked row that is dead pending, with new attempts."""
-        journal = JournalEntryRepository(self.unit)
-        journal.add(self.leases.subject, [row], row.last_error or "", ended_at=row.ended_at)
-        journal.add_action(REPLAY, row, by, why)
-        new: dict[str, Any] = {"state": states.PENDING, "attempts": 0, "failing_since": None, "ended_at": None}
-        self.update(self.table, [row], available_at=row.now, **new)
-        self.unit.announce(topics.OUTBOX)
-
-    def _task_id(self, delivery: Delivery) -> str:
-        if type(delivery) is not Delivery:
-            raise InvalidEnvelope("delivery must be a Delivery, as claim_reply() returned it.", field="delivery")
-        return str(delivery.reply_id).removeprefix(self.leases.id_prefix)
-
-
-class ReplyRepository(Repository):
-    """Stores, claims and reads replies. The docstrings of `Queue` say what callers see."""
-
-    subject = REPLY
-
-    def __init__(self, unit: Unit) -> None:
-        super().__init__(unit)
-        self.table = self.tables.outbox
-        self.leases = ReplyLeases(unit)
-
-    @property
-    def deliveries(self) -> DeliveryRepository:
-        """Renews and settles the claimed replies."""
-        return DeliveryRepository(self.leases)
-
-    def add(self, ended: Iterable[tuple[int, str | None, str]], now: float, change: Change | None = None) -> None:
-        """Store the results of tasks that end now. An item has the number, the recipient, and the result as JSON.
-
-        `change` is the one that ends these tasks, unless they are new.
+        `permanent` says that another attempt would fail in the same way. `reached=False` says that the receiver could
+        not be reached: then the attempt does not count. The next attempt waits for at least `delay` seconds.
         """
-        rows = [
-            {
-                "number": number,
-                "recipient": recipient,
-                "result": result,
-                "state": states.KEPT if recipient is None else states.PENDING,
-                "available_at": now,
-            }
-            for number, recipient, result in ended
-        ]
-        if change is None:
-            self.insert(self.table, rows)
-        else:
-            self.update_and_insert(change, self.table, rows)
-        if rows:
-            self.unit.announce(topics.OUTBOX)
+        outcome: dict[str, Any] = {"error": error, "permanent": permanent, "reached": reached, "delay": delay}
+        return self._units.write(
+            lambda unit: ReplyRepository(unit).deliveries.settle(delivery, delivered=delivered, **outcome)
+        )
 
-    def claim(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
-        """Claim the reply that has waited longest, of all or of these recipients."""
-        return next(iter(self.claim_batch(owner, 1, recipients)), None)
+    def replay(self, reply_id: str, by: Actor = None, why: str | None = None) -> None:
+        """Deliver a dead reply again, with new attempts. `by` and `why` are recorded.
 
-    def claim_batch(self, owner: str, limit: int, recipients: Sequence[str] | None = None) -> list[Delivery]:
-        """Claim the replies that have waited longest."""
-        checked_text(owner, "owner")
-        if recipients is None and self.settings.principal is not None:
-            recipients = (self.settings.principal,)
-        parameter_sets: list[dict[str, object]] = [{"limit": limit}]
-        if recipients is not None:
-            parameter_sets = [{"limit": limit, "recipient": name} for name in checked_names(recipients, "recipients")]
-        claimable = _claimable(self.tables, for_recipient=recipients is not None)
-        rows = self.leases.lock_claimable(ClaimableReplyRow, claimable, parameter_sets, self.deliveries.update_overdue)
-        if not rows:
-            return []
-        rows = sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
-        until = self.leases.claim_rows(rows, owner, self.settings.delivery_lease_seconds)
-        return [
-            Delivery(
-                reply_id(row.task_id), owner, row.fence + 1, row.attempts + 1, self._payload(row), until, row.recipient
-            )
-            for row in rows
-        ]
-
-    def _payload(self, row: ReplyContentRow) -> str:
-        """Return the payload of a reply. That of a retry names the first task, which the sender knows.
-
-        That of a child names the root of its chain.
+        With `question:` and the id of an open question, this delivers its dead notice again. Raises NotFound for an
+        unknown id, and WrongState if the reply is not dead, or is too old.
         """
-        first = task_id(row.sender, own_message_id(row.message_id)) if retried_task_id(row.message_id) else None
-        root = None
-        if row.parent is not None:
-            inbox = self.tables.inbox
-            root = self.connection.execute(sa.select(inbox.c.task_id).where(inbox.c.number == row.root)).scalar()
-        return reply_payload(row.task_id, row.status, row.result, retry_of=first, root=root)
 
-    def recipients(self) -> list[str]:
-        """Return the names for whom a reply can be delivered now. An index answers this, name by name."""
-        names: list[str] = []
-        while (name := self.execute(_next_recipient(self.table), last=names[-1] if names else "").scalar()) is not None:
-            names.append(name)
-        return names
+        def replay(unit: Unit) -> None:
+            is_notice = str(reply_id).startswith(NOTICE_PREFIX)
+            task_id = str(reply_id).removeprefix(NOTICE_PREFIX if is_notice else REPLY_PREFIX)
+            actor = LookupRepository(unit).actor(task_id, by, may_be_recipient=True)
+            (NoticeRepository(unit) if is_notice else ReplyRepository(unit)).replay(reply_id, actor, why)
 
-    def lock(self, task_ids: Iterable[str]) -> None:
-        """Lock the replies of some tasks at once, so that batches in opposite orders do not wait for each other."""
-        self.leases.lock(task_ids)
-
-    def overdue_ids(self) -> Sequence[str]:
-        """Return the task ids of all replies whose lease has expired."""
-        return self.leases.overdue_ids()
-
-    def update_if_overdue(self, task_id: str) -> bool:
-        """Update one reply, and say whether its lease had expired."""
-        rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
-        self.deliveries.update_overdue(rows)
-        return bool(rows)
-
-    def replay(self, reply_id: str, by: str | None, why: str | None) -> None:
-        """Make a dead reply pending, with new attempts."""
-        task_id = str(reply_id).removeprefix(REPLY_PREFIX)
-        row = self.leases.lock_one(task_id)
-        if row is None:
-            raise NotFound(reply_id)
-        message = f"message {own_message_id(row.message_id)!r}"
-        if row.state != states.DEAD:
-            raise WrongState(f"The reply to {message} is {row.state}. Only a dead one can be replayed.")
-        journal = JournalEntryRepository(self.unit)
-        stored = self.stored(row.number)
-        is_old = stored is None or stored.created_at + self.settings.retention_seconds <= row.now
-        if is_old and not journal.is_retained(self.settings.retention_seconds):
-            raise WrongState(
-                f"The reply to {message} is too old: its receiver may have deleted the receipt, and would store "
-                "the reply a second time."
-            )
-        self.deliveries.revive(row, by, why)
+        self._units.write(replay)
 
     def replies(
         self,
-        limit: int,
+        task_id: str | None = None,
+        *,
         state: str | None = None,
         recipient: str | None = None,
+        limit: int = 10_000,
         after: Reply | None = None,
-        of_task: str | None = None,
     ) -> list[Reply]:
-        """Return stored replies, oldest first."""
-        checked_int(limit, "limit", 1, REPLIES_MAX)
-        if state is not None and state not in states.REPLY_STATES:
-            raise InvalidEnvelope(f"state must be one of {', '.join(states.REPLY_STATES)}.", field="state")
-        order = (self.tables.tasks.c.ended_at, self.table.c.number)
-        rows = _stored(self.tables).where(in_state(self.table, *([state] if state else states.REPLY_STATES)))
-        if recipient is not None:
-            rows = rows.where(self.table.c.recipient == checked_text(recipient, "recipient"))
-        if of_task is not None:
-            rows = rows.where(self.tables.inbox.c.task_id == of_task if is_text_key(of_task) else sa.false())
-        if after is not None:
-            last = sa.select(self.tables.inbox.c.number).where(self.tables.inbox.c.task_id == after.task_id)
-            tasks = self.tables.tasks.alias("last")
-            ended_at = sa.select(tasks.c.ended_at).where(tasks.c.number == last.scalar_subquery())
-            rows = rows.where(sa.tuple_(*order) > sa.tuple_(ended_at.scalar_subquery(), last.scalar_subquery()))
-        return [self.as_reply(row) for row in self.fetch(StoredReplyRow, rows.order_by(*order).limit(limit))]
+        """List up to `limit` replies, the oldest first; with `task_id`, only the reply of that task.
 
-    def stored(self, number: int) -> StoredReplyRow | None:
-        """Return the row of a task's reply, or None."""
-        return self.fetch_first(StoredReplyRow, _stored(self.tables).where(self.table.c.number == number))
+        For the next page, set `after` to the last one of this page.
+        """
+        return self._units.read(lambda unit: ReplyRepository(unit).replies(limit, state, recipient, after, task_id))
 
-    def as_reply(self, row: StoredReplyRow) -> Reply:
-        """Return the record of a row of `ReplyRepository.stored`."""
-        return Reply(
-            reply_id=reply_id(row.task_id),
-            task_id=row.task_id,
-            recipient=row.recipient,
-            status=row.status,
-            payload=self._payload(row),
-            state=row.state,
-            attempts=row.attempts,
-            fence=row.fence,
-            available_at=row.available_at,
-            owner=row.owner,
-            lease_until=row.lease_until,
-            last_error=row.last_error,
-            created_at=row.created_at,
-            settled_at=row.ended_at,
-            max_attempts=self.settings.delivery_attempts,
-        )
+    def recipients(self) -> list[str]:
+        """List the names for whom a reply can be delivered now."""
+        return self._units.read(lambda unit: ReplyRepository(unit).recipients())
 
 
-@cache
-def _claimable(tables: Tables, *, for_recipient: bool) -> sa.Select[Any]:
-    """Lock the replies that have waited longest, with what their payload is made from."""
-    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
-    wanted = [outbox.c.recipient == sa.bindparam("recipient", type_=sa.Text)] if for_recipient else []
-    rows = claimable_rows(outbox, ReplyLeases.open_states, (outbox.c.available_at,), *wanted)
-    joined = sa.join(rows, inbox, inbox.c.number == rows.c.number).join(tasks, tasks.c.number == rows.c.number)
-    reply = [rows.c[name] for name in ("number", "available_at", "recipient", "fence", "attempts", "result")]
-    message = [inbox.c[name] for name in OF_MESSAGE]
-    return sa.select(*reply, *message, tasks.c.state.label("status"), NOW.label("now")).select_from(joined)
-
-
-@cache
-def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
-    """The first name after `:last` for whom a reply can be delivered now."""
-    waiting = in_state(outbox, states.PENDING) & (outbox.c.available_at <= NOW_ONCE)
-    later = outbox.c.recipient > sa.bindparam("last", type_=sa.Text)
-    return sa.select(outbox.c.recipient).where(waiting, later).order_by(outbox.c.recipient).limit(1)
-
-
-@cache
-def _stored(tables: Tables) -> sa.Select[Any]:
-    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
-    joined = sa.join(outbox, inbox, inbox.c.number == outbox.c.number).join(tasks, tasks.c.number == outbox.c.number)
-    message = [inbox.c[name] for name in OF_MESSAGE]
-    columns = (*message, tasks.c.state.label("status"), tasks.c.ended_at.label("created_at"))
-    return sa.select(outbox, *columns).select_from(joined)
+if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
+    __getattr__ = former_module("recovery.repositories.replies")

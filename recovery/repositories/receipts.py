@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, StatementFailed
+from recovery.errors import InvalidEnvelope, Misconfigured, PayloadCollision, SchemaMismatch, StatementFailed
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.messages import Receipt
 from recovery.model.validation import checked_text, is_storable, is_text_key
 from recovery.repositories.base import Repository
+from recovery.repositories.public import PublicRepository
+from recovery.storage import backends
 from recovery.storage.clock import NOW
 
 Apply = Callable[[sa.Connection, str, str], object]
@@ -22,6 +24,29 @@ STORED: Final = "stored"
 REPLY_BYTES_MAX: Final = 64 * 1024 * 1024 + 4096
 
 
+class ReceiptRepository(PublicRepository):
+    """Stores the receipts of replies in your transaction, so that each reply takes effect once."""
+
+    def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
+        """Store a reply, and call `apply(connection, reply_id, payload)`. If that raises, nothing is stored.
+
+        The same reply again returns `duplicate=True` without a call. Without `apply`, act on the reply yourself unless
+        it is a duplicate, and commit both together. Raises PayloadCollision for the same id with another payload.
+        """
+        apply = _with_own_errors(apply)
+        return self._units.write(
+            lambda unit: EffectRepository(unit).accept(reply_id, payload, apply), repeatable=True, by_index=False
+        )
+
+    def seen(self, reply_id: str) -> bool:
+        """Whether the receipt of a reply is stored."""
+        return self._units.read(lambda unit: EffectRepository(unit).seen(reply_id), by_index=True)
+
+    def effect_count(self) -> int:
+        """Return how many replies are stored."""
+        return self._units.read(lambda unit: EffectRepository(unit).effect_count())
+
+
 class EffectRepository(Repository):
     """Stores receipts, and applies the effect of each reply once."""
 
@@ -29,7 +54,6 @@ class EffectRepository(Repository):
         """Store the receipt of a reply, and apply its effect. For a duplicate, do nothing."""
         checked_text(reply_id, "reply_id")
         _check_payload(payload)
-        check_apply(apply)
         receipts = self.tables.receipts
         row = {"reply_id": reply_id, "content_hash": content_hash(payload), "payload": payload}
         insert = self.backend.insert_new(receipts, "reply_id").values(**row, received_at=NOW)
@@ -77,6 +101,23 @@ def check_apply(apply: object) -> None:
     """Raise Misconfigured unless this is a plain function, or None."""
     if apply is not None and (not callable(apply) or inspect.iscoroutinefunction(apply)):
         raise Misconfigured("apply must be a plain function. It runs on the connection of the receipt.")
+
+
+def _with_own_errors(apply: Apply | None) -> Apply | None:
+    """Return `apply` such that a missing table of its own is not taken for one that `recovery migrate` creates."""
+    check_apply(apply)
+    if apply is None:
+        return None
+
+    def call(connection: sa.Connection, reply_id: str, payload: str) -> Any:
+        try:
+            return apply(connection, reply_id, payload)
+        except sa.exc.DBAPIError as error:
+            if isinstance(backends.translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
+                raise SchemaMismatch("`apply` uses a table or column that does not exist. Create it.") from error
+            raise
+
+    return call
 
 
 def _refuse_awaitable(answer: object) -> None:

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import DATABASE, RESTORE, JournalEntryRepository
+from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.leases import NOT_RESUMABLE, TaskLeases

@@ -1,10 +1,27 @@
 """The repositories that `recovery` exports."""
 
+import inspect
+
 import pytest
+import sqlalchemy as sa
 
 import recovery.repositories
-from recovery import Fenced, InboxRepository, JournalRepository, OutboxRepository, ReceiptRepository, TaskRepository
+from recovery import (
+    AsyncQueue,
+    Fenced,
+    InboxRepository,
+    JournalRepository,
+    OutboxRepository,
+    PayloadCollision,
+    Queue,
+    ReceiptRepository,
+    TaskRepository,
+)
+from recovery.testing import run_claimable
 from tests.plugins.queues import AUTH, envelope
+from tests.plugins.steps import app_of
+
+OF_A_QUEUE = [InboxRepository, TaskRepository, OutboxRepository]
 
 
 def test_a_task_goes_through_all_repositories(queue, receiver, engine):
@@ -38,3 +55,53 @@ def test_a_task_goes_through_all_repositories(queue, receiver, engine):
 def test_a_repository_is_the_same_under_both_paths(public):
     """No inner class, which would skip the checks and the savepoint, has the name of a public one."""
     assert getattr(recovery.repositories, public.__name__) is public
+
+
+@pytest.mark.parametrize("public", OF_A_QUEUE)
+def test_a_method_is_defined_once_and_in_its_repository(public):
+    """So `help` and "go to definition" show the real method, for a queue too."""
+    names = [name for name in vars(public) if not name.startswith("_")]
+    assert names
+    for name in names:
+        method = inspect.unwrap(getattr(public, name))
+        assert (method.__qualname__, method.__module__) == (f"{public.__name__}.{name}", public.__module__)
+        assert inspect.unwrap(getattr(Queue, name)) is inspect.unwrap(getattr(AsyncQueue, name)) is method
+        assert inspect.signature(getattr(Queue, name)) == inspect.signature(getattr(public, name))
+        assert "durable" not in method.__doc__, "only a queue commits"
+
+
+def test_9_4_a_repository_has_a_savepoint_where_a_queue_has_a_transaction(own_queue, engine):
+    """An error undoes a batch whole, and leaves the caller's transaction usable."""
+    events = []
+    for name in ("savepoint", "commit"):
+        sa.event.listen(engine, name, lambda *_, name=name: events.append(name))
+    own_queue.receive(envelope("a"), AUTH)
+    assert events == ["commit"]
+    with engine.connect() as connection:
+        inbox = InboxRepository(connection, own_queue.settings)
+        inbox.receive(envelope("b"), AUTH)
+        with pytest.raises(PayloadCollision):
+            inbox.receive_all([envelope("c"), envelope("a", payload={})], AUTH)
+        assert events == ["commit", "savepoint", "savepoint"]
+        assert [task.message_id for task in TaskRepository(connection, own_queue.settings).tasks()] == ["b", "a"]
+    assert [task.message_id for task in own_queue.tasks()] == ["a"]
+
+
+def test_the_repositories_cancel_a_request_and_tell_its_history_as_a_queue_does(open_queue, engine):
+    """The request has a key, an open call and an open question, and is retried."""
+    queue = open_queue(principal="agent-a")
+
+    def request(payload, task):
+        return task.call("part", {})
+
+    first = queue.send("request", {}, key="k").task_id
+    queue.send("request", {}, key="k")
+    run_claimable(queue, app_of(request=request, part=lambda payload, task: task.ask("boss", "Go on?")))
+    assert sorted(task.state for task in queue.tasks()) == ["asked", "blocked", "suspended", "suspended"]
+    with engine.begin() as connection:
+        tasks, journal = TaskRepository(connection, queue.settings), JournalRepository(connection, queue.settings)
+        assert tasks.cancel(first, why="enough")
+        assert sorted(task.state for task in tasks.tasks()) == ["cancelled", "cancelled", "cancelled", "pending"]
+        tasks.retry(first)
+        histories = {task.task_id: journal.of(task.task_id) for task in tasks.tasks()}
+    assert histories == {task.task_id: list(queue.explain(task.task_id).timeline) for task in queue.tasks()}

@@ -15,6 +15,14 @@ import flask
 from sqlalchemy.orm import Session
 
 import recovery
+from recovery.queue.repositories import InboxRepository as Inbox0
+from recovery.repositories import JournalRepository as Journal0, TaskRepository as Tasks0
+from recovery.repositories.inbox import InboxRepository
+from recovery.repositories.journal import JournalRepository
+from recovery.repositories.outbox import OutboxRepository
+from recovery.repositories.outbox import OutboxRepo  # refused
+from recovery.repositories.receipts import ReceiptRepository
+from recovery.repositories.tasks import TaskRepository
 from recovery.worker import Steps
 
 queue = recovery.Queue.open("sqlite:///shop.db", principal="shop", schema="jobs", lazy=True)
@@ -59,6 +67,18 @@ async def use(session: Session, later: recovery.AsyncQueue, mail: Mail, claim: r
     claimed.message("1")  # refused
     stepping.message()  # refused
     app.task(max_atempts=5)  # refused
+
+def use_repositories(session: Session) -> None:
+    inboxes: list[recovery.InboxRepository] = [InboxRepository(session), Inbox0(session)]
+    assert_type(inboxes[0].send("mail", {}), recovery.Ack)
+    assert_type(TaskRepository(session).claim("w"), recovery.Claim | None)
+    assert_type(Tasks0(session).tasks(state="open"), list[recovery.Task])
+    assert_type(OutboxRepository(session).replies(), list[recovery.Reply])
+    assert_type(JournalRepository(session).of("id") + Journal0(session).of("id"), list[recovery.Transition])
+    assert_type(ReceiptRepository(session).seen("id"), bool)
+    assert_type(queue.claim("w"), recovery.Claim | None)
+    InboxRepository(session).send("mail", {}, dalay=60)  # refused
+    queue.send("mail", {}, dalay=60)  # refused
 """
 
 

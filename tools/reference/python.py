@@ -25,8 +25,9 @@ MODULES = {
 }
 SECTIONS = ("Repositories", "Queues and receivers", "Functions", "Handlers", "Testing", "Values", "Errors")
 PREFACES = {
-    "Repositories": """A repository works in your transaction, so what a method calls durable is so once you commit.
-[`Queue`](#queue) has the same methods, each in a transaction of its own."""
+    "Repositories": """A repository works in your transaction. Each call has a savepoint, so an error undoes only that
+call, and nothing is durable until you commit. [`Queue`](#queue) has the same methods, each in a transaction
+of its own."""
 }
 FIRST = {"InboxRepository", "TaskRepository"}
 INNER_NAMES = {"load", "Evidence", "Operation"}

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from recovery.model.inputs.costs import DIGITS, RequestCost, RunCost
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import TASK
+from recovery.repositories.entries import TASK
 from recovery.repositories.rows import NumberedRow
 from recovery.storage.schema import Tables
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import sqlalchemy as sa
 
@@ -10,11 +11,15 @@ from recovery.model import states
 from recovery.model.encoding.canonical import retried_task_id
 from recovery.model.messages import Actor
 from recovery.repositories.base import Repository
+from recovery.repositories.public import Units
 from recovery.repositories.rows import NumberedRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.unit import Unit
+
+CALLERS_MAX: Final = 100
+"""Of one transaction."""
 
 
 class DescendantRow(NumberedRow):
@@ -24,6 +29,16 @@ class DescendantRow(NumberedRow):
     task_id: str
     message_id: str
     ended_at: float | None
+
+
+def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
+    """Cancel the open calls of tasks that have ended, and theirs."""
+
+    def cancel(unit: Unit) -> list[int]:
+        return CancellationRepository(unit).cancel_calls(callers[:CALLERS_MAX], by)
+
+    while callers:
+        callers = [*units.write(cancel), *callers[CALLERS_MAX:]]
 
 
 class CancellationRepository(Repository):

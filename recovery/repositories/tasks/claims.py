@@ -12,13 +12,11 @@ from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.exchange import Unaffordable
 from recovery.model.inputs.claims import checked_claim
-from recovery.model.inputs.messages import NewMessage, make_child
-from recovery.model.messages import DEFAULT_QUEUES, Ack, Claim
+from recovery.model.messages import DEFAULT_QUEUES, Claim
 from recovery.model.options import PRIORITY_MAX
 from recovery.model.validation import BATCH_MAX, checked_int, checked_names, checked_text
 from recovery.repositories.base import Repository
-from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import TASK
+from recovery.repositories.entries import TASK
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.rows import TaskRow
 from recovery.repositories.short_paths import ClaimedRow, End, ShortPaths
@@ -175,11 +173,6 @@ class ClaimRepository(Repository):
         """Store something for later claims, in place of the last one."""
         row = self.leases.lock_claimed(claim)
         self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": data})
-
-    def receive_child(self, message: NewMessage, claim: Claim) -> Ack:
-        """Store a message that was sent while the claimed task is worked on."""
-        parent = LookupRepository(self.unit).existing(self.leases.lock_claimed(claim).task_id)
-        return MessageRepository(self.unit).receive([make_child(message, parent)])[0]
 
     def overdue_ids(self) -> Sequence[str]:
         """Return the ids of all overdue tasks."""

@@ -17,11 +17,11 @@ from recovery.model.inputs.messages import THEN_PREFIX, NewMessage, make_child
 from recovery.model.messages import Claim, Verdict
 from recovery.model.validation import checked_delay, safe_text
 from recovery.repositories.base import Change, Repository
+from recovery.repositories.entries import CANCEL, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import CANCEL, JournalEntryRepository, Kind
 from recovery.repositories.keys import KeyRepository, held_by, keys_of
 from recovery.repositories.leases import GivenBack, fenced
-from recovery.repositories.outbox import ReplyRepository
+from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.short_paths import End, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.callers import CallerRepository

@@ -14,7 +14,7 @@ from recovery.model.inputs.claims import checked_claim
 from recovery.model.messages import Claim
 from recovery.model.validation import is_text_key
 from recovery.repositories.base import among_parameter, is_among
-from recovery.repositories.journal import TASK, JournalEntryRepository, Kind
+from recovery.repositories.entries import TASK, JournalEntryRepository, Kind
 from recovery.repositories.leases import Leases, fenced, rows_by_id, state_columns, with_time
 from recovery.repositories.rows import IdentifiedTaskRow, NamedTaskRow, TaskRow
 from recovery.repositories.unit import Unit

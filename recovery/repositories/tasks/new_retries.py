@@ -13,8 +13,8 @@ from recovery.model.inputs.messages import NewMessage, first_task_id, retried
 from recovery.model.options import EXPIRES_IN
 from recovery.model.validation import safe_text
 from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.entries import RETRY, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import RETRY, JournalEntryRepository, Kind
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.leases import TaskLeases

@@ -11,8 +11,8 @@ from recovery.model.options import EXPIRES_IN
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text, safe_text
 from recovery.repositories.base import Repository
+from recovery.repositories.entries import RESOLVE, RETRY, JournalEntryRepository
 from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import RESOLVE, RETRY, JournalEntryRepository
 from recovery.repositories.rows import NamedTaskRow, StoredTaskRow
 from recovery.repositories.tasks.leases import TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository

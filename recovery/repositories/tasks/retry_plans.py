@@ -16,7 +16,7 @@ from recovery.model.messages import Task
 from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import Note, StepItem, step_order, step_title
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import CANCEL, RESOLVE, RETRY, TASK, EntryRow, Kind, kind_of
+from recovery.repositories.entries import CANCEL, RESOLVE, RETRY, TASK, EntryRow, Kind, kind_of
 from recovery.repositories.rows import NumberedRow, Row, TaskRow
 
 

@@ -19,8 +19,8 @@ from recovery.model.validation import JSON_BYTES_MAX
 from recovery.model.workflows import new_steps
 from recovery.model.workflows.approvals import NO, YES, question_place, question_text
 from recovery.repositories.base import Repository
+from recovery.repositories.entries import APPROVAL, TASK, EntryRow, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import APPROVAL, TASK, EntryRow, JournalEntryRepository, Kind
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.lookups import LookupRepository

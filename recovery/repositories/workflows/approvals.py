@@ -12,7 +12,7 @@ from recovery.model import states
 from recovery.model.messages import Approval, Claim
 from recovery.model.workflows.approvals import YES, Decision, Guard
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import TASK, JournalEntryRepository, Kind, comment_of
+from recovery.repositories.entries import TASK, JournalEntryRepository, Kind, comment_of
 from recovery.repositories.rows import StoredTaskRow, TaskRow
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.leases import NOT_RESUMABLE, checked_resumable

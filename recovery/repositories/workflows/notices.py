@@ -19,9 +19,9 @@ from recovery.model.labels import requests_of
 from recovery.model.messages import Delivery
 from recovery.model.validation import checked_names, checked_text
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.journal import NOTICE
+from recovery.repositories.entries import NOTICE
 from recovery.repositories.leases import claimable_rows, state_columns
-from recovery.repositories.outbox import DeliveryRepository, ReplyLeases
+from recovery.repositories.replies import DeliveryRepository, ReplyLeases
 from recovery.repositories.rows import ClaimableRow, NumberedRow, ReplyRow, StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.queries import as_task, stored_tasks

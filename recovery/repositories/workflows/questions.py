@@ -13,7 +13,7 @@ from recovery.model.messages import Actor, AuthContext, Task
 from recovery.model.validation import checked_comment, checked_text, encoded_json
 from recovery.model.workflows.approvals import is_approval
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import COMMENT, JournalEntryRepository
+from recovery.repositories.entries import COMMENT, JournalEntryRepository
 from recovery.repositories.rows import StoredTaskRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.endings import EndingRepository

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from recovery.model.workflows.steps import DIFFERENCES, Note, StepNote
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import EntryRow
+from recovery.repositories.entries import EntryRow
 from recovery.repositories.rows import TaskRow
 from recovery.storage.schema import WARNING
 

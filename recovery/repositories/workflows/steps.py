@@ -16,7 +16,7 @@ from recovery.model.messages import Claim
 from recovery.model.workflows.new_steps import StepRefused, check_number
 from recovery.model.workflows.steps import FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
 from recovery.repositories.base import Repository
-from recovery.repositories.journal import TASK, JournalEntryRepository, comment_of
+from recovery.repositories.entries import TASK, JournalEntryRepository, comment_of
 from recovery.repositories.leases import fenced, state_columns, with_time
 from recovery.repositories.rows import NamedTaskRow, TaskRow
 from recovery.repositories.tasks.leases import UNKNOWN_TASK, TaskLeases, checked_resumable, resume_refusal_reason

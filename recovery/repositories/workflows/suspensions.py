@@ -15,8 +15,8 @@ from recovery.model.inputs.messages import first_task_id, make_child
 from recovery.model.workflows.new_steps import StepRefused, check_call_count, limit_reached, placed
 from recovery.model.workflows.steps import NAMED, NewStep, StepKind
 from recovery.repositories.base import Repository
+from recovery.repositories.entries import TASK, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
-from recovery.repositories.journal import TASK, JournalEntryRepository, Kind
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.endings import EndingRepository

@@ -1,4 +1,4 @@
-"""Check the arguments of a queue's methods, in the same way for a database and for a service."""
+"""Check the arguments of the public methods, in the same way for a database and for a service."""
 
 from __future__ import annotations
 

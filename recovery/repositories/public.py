@@ -1,0 +1,82 @@
+"""What the five public repositories have in common: each call works in a unit of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias, TypeVar
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured
+from recovery.repositories.unit import Unit
+from recovery.storage.sessions import Bind, savepoints_of
+from recovery.storage.settings import Settings
+from recovery.storage.transactions import Savepoints, Transactions
+
+T = TypeVar("T")
+R = TypeVar("R")
+_Public = TypeVar("_Public", bound="PublicRepository")
+BatchWork: TypeAlias = Callable[[Unit, Sequence[T]], Sequence[R]]
+"""Does the same for each item, and returns their answers in order. It must be harmless to repeat."""
+WriteTogether: TypeAlias = Callable[[BatchWork[Any, R], Any], R]
+"""Runs work for an item in one transaction with the items of other threads that pass the same function."""
+
+
+class Units:
+    """Runs work in a new unit, which the runner makes a savepoint of the caller or a transaction of the library."""
+
+    def __init__(
+        self, runner: Savepoints | Transactions, settings: Settings, together: WriteTogether[Any] | None = None
+    ) -> None:
+        self._runner = runner
+        self.settings = settings
+        self._together = together
+
+    def read(self, work: Callable[[Unit], R], *, by_index: bool = False) -> R:
+        """Run work that only reads. The option is that of `Transactions.read`."""
+        return self._runner.read(lambda connection: work(Unit(connection, self.settings)), by_index=by_index)
+
+    def write(
+        self,
+        work: Callable[[Unit], R],
+        *,
+        repeatable: bool = False,
+        by_index: bool = True,
+        row_lock_seconds: float | None = None,
+    ) -> R:
+        """Run work. If it raises, nothing of it stays. The options are those of `Transactions.write`."""
+        return self._runner.write(
+            lambda connection: work(Unit(connection, self.settings)),
+            repeatable=repeatable,
+            by_index=by_index,
+            row_lock_seconds=row_lock_seconds,
+        )
+
+    def write_item(self, work: BatchWork[T, R], item: T) -> R:
+        """Run work for one item. A queue may add the items of other threads."""
+        together: WriteTogether[R] | None = self._together
+        if together is not None:
+            return together(work, item)
+        return self.write(lambda unit: work(unit, [item]), repeatable=True)[0]
+
+
+class PublicRepository:
+    """Works in your transaction, under the rules of `Queue.on`: each call has a savepoint, and none commits."""
+
+    def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
+        """Use a Connection or Session, and begin its transaction if need be. `settings` may be `queue.settings`."""
+        if not isinstance(settings, Settings | None):
+            raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
+        if isinstance(connection, sa.Connection) and not connection.in_transaction():
+            connection.begin()
+        savepoints = savepoints_of(connection, Settings() if settings is None else settings)
+        self.connection = connection
+        self.settings = savepoints.settings
+        self._units = Units(savepoints, self.settings)
+
+
+def repository_in(units: Units, kind: type[_Public]) -> _Public:
+    """Return a repository that has no connection of its own, and works in the units of a queue or a receiver."""
+    repository = kind.__new__(kind)
+    repository.settings, repository._units = units.settings, units
+    return repository
