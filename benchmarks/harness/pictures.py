@@ -188,7 +188,7 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
         axes.bar_label(bars, [_bar_text(point, column) for point in ranked], padding=3)
         if column == "ratio":
             axes.axvline(1, color=OTHERS, linestyle=":", zorder=0)
-        axes.margins(x=0.12 if same_scale else 0.6)
+        axes.margins(x=0.9 if column != "ratio" and any("ratio" in point for point in points) else 0.12)
         axes.xaxis.set_visible(False)
         axes.spines.bottom.set_visible(False)
         axes.set_title(heading, fontsize=10, loc="left")

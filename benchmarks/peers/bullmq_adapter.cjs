@@ -6,6 +6,7 @@ const { Queue, Worker, createPostgresBackend } = require("bullmq");
 const CONNECTIONS = 8;
 const SECONDS_MAX = 600;
 const STORE_AT_ONCE = 1000;
+const WARM_UP_TASKS = 100; // Its pool connects only when it is used, which must not be timed.
 const connection = { connectionString: process.env.RECOVERY_URL, max: CONNECTIONS };
 
 async function enqueue(queue, { tasks, callers }) {
@@ -19,10 +20,18 @@ async function enqueue(queue, { tasks, callers }) {
   return { callers, tasks_enqueued_per_second: (1000 * tasks) / (performance.now() - started) };
 }
 
-async function work(queue, { tasks, concurrency, handler_ms }) {
-  const jobs = Array.from({ length: tasks }, (_, number) => ({ name: "task", data: { number } }));
+async function store(queue, count) {
+  const jobs = Array.from({ length: count }, (_, number) => ({ name: "task", data: { number } }));
   while (jobs.length) await queue.addBulk(jobs.splice(0, STORE_AT_ONCE));
-  let [started, running, most, completed] = [0, 0, 0, 0];
+}
+
+// The event comes after the commit.
+function completed(worker, count) {
+  return new Promise((resolve) => worker.on("completed", () => --count === 0 && resolve()));
+}
+
+async function work(queue, { tasks, concurrency, handler_ms }) {
+  let [started, running, most] = [0, 0, 0];
   const handler = async () => {
     started ||= performance.now();
     if (!handler_ms) return;
@@ -30,14 +39,16 @@ async function work(queue, { tasks, concurrency, handler_ms }) {
     await sleep(handler_ms);
     running--;
   };
-  const worker = new Worker("default", handler, { connection, concurrency }, createPostgresBackend);
-  await new Promise((resolve, reject) => {
-    worker.on("completed", () => ++completed === tasks && resolve()); // It comes after the commit.
-    worker.on("error", reject);
-  });
+  await store(queue, WARM_UP_TASKS);
+  const worker = new Worker("default", handler, { connection, concurrency }, createPostgresBackend).on("error", fail);
+  await completed(worker, WARM_UP_TASKS);
+  await queue.pause();
+  await store(queue, tasks);
+  [started, most] = [0, 0];
+  await Promise.all([completed(worker, tasks), queue.resume()]);
   const rate = (1000 * tasks) / (performance.now() - started);
   await worker.close();
-  const stored = await queue.getCompletedCount();
+  const stored = (await queue.getCompletedCount()) - WARM_UP_TASKS;
   if (stored !== tasks) throw new Error(`${stored} of ${tasks} jobs are completed.`);
   return { tasks, tasks_processed_per_second: rate, ...(handler_ms && { most_handlers_at_once: most }) };
 }

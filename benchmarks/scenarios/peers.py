@@ -68,9 +68,8 @@ COMPARISONS = (
         _oban(10, 1),
         _huey(1, 1, 10),
     ),
-    _comparison(
-        500, _recovery("coroutines", 500, 10), _pgqueuer(500, 10), _bullmq(500, 1), _oban(500, 5), _huey(1, 1, 10)
-    ),
+    # BullMQ is left out here: it was no quicker with a concurrency of 500 than with 10.
+    _comparison(500, _recovery("coroutines", 500, 10), _pgqueuer(500, 10), _oban(500, 5), _huey(1, 1, 10)),
     _comparison(
         10,
         _recovery("waits", 10, 0.25, "delayed"),
