@@ -110,7 +110,7 @@ class ShortPaths(Repository):
 
         Before that, end all of `ends`, which have their numbers, or raise NotAllEnded.
         """
-        statement = _claim(self.tables, is_one=is_one, has_bookmark=has_bookmark, has_ends=bool(ends))
+        statement = claim_statement(self.tables, is_one=is_one, has_bookmark=has_bookmark, has_ends=bool(ends))
         ending = {"ends": _as_json(ends), "count": len(ends)} if ends else {}
         rows = self.fetch(ClaimedRow, statement, **search, **ending, by=owner, seconds=self.settings.lease_seconds)
         if not rows:
@@ -217,8 +217,11 @@ def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
 
 
 @cache
-def _claim(tables: Tables, *, is_one: bool, has_bookmark: bool, has_ends: bool) -> sa.Executable:
-    """The search always has a row. So there is none only if it has not run, because not all `:count` tasks can end."""
+def claim_statement(tables: Tables, *, is_one: bool, has_bookmark: bool, has_ends: bool) -> sa.Executable:
+    """Search, and claim what was found. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
+
+    The search always has a row, so an answer without one says that nothing was done.
+    """
     tasks = tables.tasks
     search: Any = claimable_tasks(tables, "postgresql", is_one=is_one, has_bookmark=has_bookmark)
     ended_count = ZERO

@@ -11,5 +11,5 @@ def test_the_page_is_up_to_date(module):
 
 
 def test_each_database_runs_the_sql_on_the_page(backend, database_url):
-    """The page is made without a server, from a claim on SQLite."""
+    """The page is made without a server."""
     assert tables.sql(tables.claim_statements(database_url), backend) in tables.page()

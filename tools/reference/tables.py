@@ -11,6 +11,7 @@ from sqlalchemy.dialects.postgresql import psycopg
 from sqlalchemy.dialects.sqlite import pysqlite
 
 from recovery import Queue, migrate, open_engine
+from recovery.repositories.short_paths import claim_statement
 from recovery.storage import schema
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/tables.md"
@@ -24,7 +25,8 @@ def page():
         url = f"sqlite:///{folder}/queue.db"
         migrate(url)
         statements = claim_statements(url)
-    parts = {"tables": tables()} | {name: sql(statements, name) for name in DIALECTS}
+    short = claim_statement(schema.tables(), is_one=True, has_bookmark=False, has_ends=False)
+    parts = {"tables": tables(), "sqlite": sql(statements, "sqlite"), "postgresql": sql([(short, [])], "postgresql")}
     return GENERATED.sub(lambda match: f"{match[1]}{parts[match[2]]}\n{match[3]}", PAGE.read_text())
 
 
