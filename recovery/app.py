@@ -16,6 +16,7 @@ from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFun
 from recovery.model.inputs.schedules import NAME_BYTES_MAX
 from recovery.model.messages import DEFAULT_QUEUE, SENDER, Claim, ReplyTo
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
+from recovery.model.schedules import FUNCTION_PREFIX
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
 from recovery.model.workflows.approvals import check_guard
 from recovery.storage.settings import Backoff, checked_backoff
@@ -307,7 +308,7 @@ class App:
 
 def schedule_name(queue: str, function_name: str) -> str:
     """Return the name of the schedule that `cron=` makes."""
-    return f"cron:{queue}:{function_name}"
+    return f"{FUNCTION_PREFIX}{queue}:{function_name}"
 
 
 def _message_defaults(priority: int, expires_in: Duration | None, reply_to: ReplyTo) -> MessageOptions:

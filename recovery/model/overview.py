@@ -22,12 +22,13 @@ NOTICES_STALLED: Final = "notices_stalled"
 SCHEDULES_BROKEN: Final = "schedules_broken"
 SCHEDULES_LATE: Final = "schedules_late"
 SCHEDULES_ASKING: Final = "schedules_asking"
+SCHEDULE_LEFT_BEHIND: Final = "schedule_left_behind"
 WEBHOOK_REFUSED: Final = "webhook_refused"
 UNSETTLED: Final = "unsettled"
 STEPS_DIFFER: Final = "steps_differ"
 ONCE_LATE: Final = "once_late"
 KINDS: Final = (
-    QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER, *map(str, Declined),
+    QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER, *map(str, Declined), SCHEDULE_LEFT_BEHIND,
     *states.TASK_BAD_ENDS, states.RETRYING, UNSETTLED, STEPS_DIFFER, ONCE_LATE,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
     NOTICES_DEAD, NOTICES_RETRYING, NOTICES_STALLED,

@@ -9,6 +9,8 @@ ONCE: Final = "once"
 SKIP: Final = "skip"
 MISSED: Final = "missed"
 OVERLAP: Final = "overlap"
+FUNCTION_PREFIX: Final = "cron:"
+"""How the name of a schedule begins that a task function declares."""
 LATE_SECONDS: Final = 60.0
 """A time that nobody has fired for this long is missed."""
 

@@ -27,6 +27,7 @@ from recovery.operations.listing import list_queues
 from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
+from recovery.repositories.declarations import DeclarationRepository, is_live
 from recovery.repositories.entries import RESOLVE, RETRY, TASK
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import has_state
@@ -172,10 +173,26 @@ class _Survey(Repository):
         is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
         last_kind = sa.select(journal.c.kind).where(*is_last).limit(1).scalar_subquery()
         was_given_back = in_state(tasks, states.PENDING) & tasks.c.last_error.is_not(None)
+        left_behind: list[Concern] = []
         for kind in Declined:
             if rows := self._rows(tasks, was_given_back & (last_kind == kind.value), tasks.c.claimed_at.desc()):
                 command = suggested("show", rows.task_ids[0][:12])
                 yield rows.concern(kind.value, f"{rows.total} put off by workers", command)
+                if kind is Declined.UNKNOWN:
+                    left_behind += self._left_behind(was_given_back & (last_kind == kind.value))
+        yield from left_behind
+
+    def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
+        """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
+        tasks, inbox = self.tables.tasks, self.tables.inbox
+        for name, row in sorted(DeclarationRepository(self.unit).all().rows.items()):
+            if row.last_task_id is None or row.paused is not None or is_live(row, self.now):
+                continue
+            number = sa.select(inbox.c.number).where(inbox.c.task_id == row.last_task_id).scalar_subquery()
+            if self.execute(sa.select(is_unknown).where(tasks.c.number == number)).scalar():
+                sentence = f"The schedule {name!r} calls a function that the workers do not have"
+                command = suggested("schedule remove", name)
+                yield Concern(kinds.SCHEDULE_LEFT_BEHIND, 1, sentence, command, task_ids=(row.last_task_id,))
 
     def failures(self, sender: str | None) -> Iterator[Concern]:
         """Yield the tasks that ended badly and were not settled, and those that wait for another attempt."""

@@ -15,7 +15,7 @@ from recovery.model.cron import Cron
 from recovery.model.inputs.messages import listed_message
 from recovery.model.messages import Ack, Message
 from recovery.model.options import ATTEMPTS_LIMIT, SKIP
-from recovery.model.schedules import LATE_SECONDS, MISSED, OVERLAP, Schedule, Skip
+from recovery.model.schedules import FUNCTION_PREFIX, LATE_SECONDS, MISSED, OVERLAP, Schedule, Skip
 from recovery.model.validation import checked_text, safe_text
 from recovery.repositories.base import Repository
 from recovery.repositories.inbox import MessageRepository
@@ -27,6 +27,8 @@ from recovery.storage.clock import NOW
 from recovery.storage.settings import Settings
 
 SKIPS_MAX: Final = 10
+KEPT_COLUMNS: Final = ("paused", "last_at", "last_task_id")
+"""For a function's schedule, these are also in `schedule_states`."""
 
 
 class ScheduleTimeRow(Row):
@@ -50,10 +52,12 @@ class ScheduleRow(ScheduleTimeRow):
     payload: str
     options: str
     paused: str | None
+    last_at: float | None
     last_task_id: str | None
     skipped: int
     skips: str
     title: str | None
+    declared_at: float | None
 
 
 class ScheduleRepository(Repository):
@@ -64,14 +68,14 @@ class ScheduleRepository(Repository):
         table, name = self.tables.schedules, definition["name"]
         next_at = Cron(definition["cron"], definition["zone"]).next_after(self.now())
         insert = self.backend.insert_new(table, "name").values(**definition, next_at=next_at, skipped=0, skips="[]")
-        row = self._lock(name) or self.fetch_first(ScheduleRow, insert.returning(table)) or self._lock(name)
+        row = self.lock(name) or self.fetch_first(ScheduleRow, insert.returning(table)) or self.lock(name)
         if row is None:  # Another transaction has added it, and a third one has removed it.
             return self.add(definition, replaces=replaces)
         if changed := {column for column, value in definition.items() if getattr(row, column) != value}:
             if not replaces:
                 raise PayloadCollision(name, "To change the schedule, use --replace (in Python, replace=True).")
-            self._set(name, definition | {"error": None} | ({"next_at": next_at} if changed & {"cron", "zone"} else {}))
-        stored = self._lock(name)
+            self.set(name, definition | {"error": None} | ({"next_at": next_at} if changed & {"cron", "zone"} else {}))
+        stored = self.lock(name)
         assert stored is not None  # It is locked already.
         return _schedule(stored, self._question(stored))
 
@@ -84,18 +88,23 @@ class ScheduleRepository(Repository):
     def pause(self, name: str, by: str | None, why: str | None) -> bool:
         """Pause a schedule. Return False if there is none."""
         text = "paused" + (f" by {by}" if by else "") + (f": {safe_text(why)}" if why else "")
-        return self._set(name, {"paused": text})
+        return self.set(name, {"paused": text})
 
     def unpause(self, name: str) -> bool:
         """Let a schedule go on with its first time after now. Return False if there is none."""
-        row = self._lock(name)
+        row = self.lock(name)
         if row is not None and row.paused is not None:
-            self._set(name, {"paused": None, "error": None, "next_at": Cron(row.cron, row.zone).next_after(self.now())})
+            self.set(name, {"paused": None, "error": None, "next_at": Cron(row.cron, row.zone).next_after(self.now())})
+        elif row is not None:  # An earlier release may have added it again, without its pause.
+            self.set(name, {"paused": None})
         return row is not None
 
     def remove(self, name: str) -> bool:
         """Delete a schedule. Return False if there is none."""
-        return bool(self.execute(sa.delete(self.tables.schedules).where(self._is_named(name))).rowcount)
+        existed = bool(self.execute(sa.delete(self.tables.schedules).where(self._is_named(name))).rowcount)
+        states = self.tables.schedule_states
+        self.execute(sa.delete(states).where(states.c.name == str(name)))
+        return existed
 
     def now(self) -> float:
         """Return the time by the database's clock."""
@@ -109,7 +118,7 @@ class ScheduleRepository(Repository):
 
     def fire(self, name: str) -> Ack | None:
         """Send or skip the latest time that has come, and skip those before it. Another process may have done so."""
-        row, now = self._lock(name), self.now()
+        row, now = self.lock(name), self.now()
         if row is None or row.paused is not None or row.next_at > now:
             return None
         cron = Cron(row.cron, row.zone)
@@ -124,7 +133,7 @@ class ScheduleRepository(Repository):
         else:
             ack = self._send(row, at)
             values |= {"last_at": at, "last_task_id": ack.task_id}
-        self._set(name, values | _with_skips(row, skips, cron))
+        self.set(name, values | _with_skips(row, skips, cron))
         return ack
 
     def record_error(self, name: str, next_at: float, error: str) -> None:
@@ -151,16 +160,33 @@ class ScheduleRepository(Repository):
         except NotFound:  # It was purged.
             return False
 
-    def _lock(self, name: str) -> ScheduleRow | None:
+    def lock(self, name: str) -> ScheduleRow | None:
+        """Lock a schedule, and return its row."""
         return self.fetch_first(
             ScheduleRow, sa.select(self.tables.schedules).where(self._is_named(name)).with_for_update()
         )
 
-    def _set(self, name: str, values: dict[str, Any]) -> bool:
-        return bool(self.execute(sa.update(self.tables.schedules).where(self._is_named(name)).values(values)).rowcount)
+    def set(self, name: str, values: dict[str, Any]) -> bool:
+        """Change columns of a schedule. Return False if there is none."""
+        if not self.execute(sa.update(self.tables.schedules).where(self._is_named(name)).values(values)).rowcount:
+            return False
+        kept: dict[str, Any] = {column: values[column] for column in KEPT_COLUMNS if column in values}
+        if kept and name.startswith(FUNCTION_PREFIX):
+            self.replace_row(self.tables.schedule_states, "name", {"name": str(name), **kept})
+        return True
 
     def _is_named(self, name: str) -> sa.ColumnElement[bool]:
         return self.tables.schedules.c.name == checked_text(name, "name")
+
+
+def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
+    """Whether a schedule has a name that `cron=` makes."""
+    return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
+
+
+def skipped_until(row: ScheduleRow) -> float | None:
+    """Return the latest time that a schedule has skipped."""
+    return next((skip.last_at for skip in reversed(_skips(row))), None)
 
 
 def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Cron) -> dict[str, Any]:
@@ -186,6 +212,7 @@ def _schedule(row: ScheduleRow, question: str | None) -> Schedule:
     """Return the record of a row. What cannot be read is left empty, so that the others can still be listed."""
     objects = {name: decoded(getattr(row, name)) for name in ("payload", "options")}
     values = row._asdict() | {name: value if isinstance(value, dict) else {} for name, value in objects.items()}
+    del values["declared_at"]
     return Schedule(
         **values | {"skips": tuple(_skips(row)), "next_at": None if row.paused else row.next_at}, question=question
     )

@@ -17,7 +17,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0017"
+VERSION: Final = "0018"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 WARNING: Final = "warning"
@@ -55,6 +55,7 @@ class Tables:
         self.costs = _costs(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
         self.schedules = _schedules(metadata, prefix)
+        self.schedule_states = _schedule_states(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
         # Many applications that share the database have a table `webhooks` of their own.
         self.webhooks = _webhooks(metadata, f"{prefix}recovery_")
@@ -366,6 +367,7 @@ def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
     """The messages that are sent at the times of a cron expression. `options`, `skips` and `payload` are JSON.
 
     `title` is not among the `options`, because workers of earlier releases fail on one that they do not know.
+    `declared_at` is when a worker last had a function with this schedule.
     """
     return sa.Table(
         f"{prefix}task_schedules",
@@ -388,6 +390,20 @@ def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("error", sa.Text),
         sa.Column("payload", sa.Text, nullable=False),
         sa.Column("title", sa.Text),
+        sa.Column("declared_at", Seconds),
+    )
+
+
+def _schedule_states(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The pause and the last task of each function's schedule, in case a worker with other code removes that."""
+    return sa.Table(
+        f"{prefix}task_schedule_states",
+        metadata,
+        sa.Column("name", Key, primary_key=True),
+        sa.Column("paused", sa.Text),
+        sa.Column("last_at", Seconds),
+        sa.Column("last_task_id", Key),
+        sa.Column("renamed_to", Key),
     )
 
 

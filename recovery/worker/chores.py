@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from recovery.app import FunctionRoutes
-from recovery.errors import RecoveryError
+from recovery.errors import Busy, RecoveryError
 from recovery.model.traces import untraced
 from recovery.queue import Queue
 from recovery.worker.cron import DeclaredSchedules
@@ -23,7 +23,7 @@ MARGIN_SECONDS: Final = 0.01
 
 
 class Chores:
-    """Fires schedules at each whole minute, and sweeps once a minute. The service does both for its clients."""
+    """Stores and fires schedules at each whole minute, and sweeps once a minute. The service fires and sweeps too."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue, self._clock = queue, queue.settings.clock
@@ -35,14 +35,21 @@ class Chores:
         if (began := self._now()) < self._fire_at:
             return
         try:
-            self._declared.store()
-            wait_seconds = self._queue.runtime.fire_schedules().next_seconds
+            wait_seconds = min(self._declare(), self._queue.runtime.fire_schedules().next_seconds)
         except NO_ANSWER:  # The worker or the service reports the outage.
             wait_seconds = RETRY_SECONDS
         except RecoveryError as error:
             logger.warning("The schedules cannot be read, and are tried again in a minute: %s", error)
             wait_seconds = SWEEP_SECONDS
         self._fire_at = (self._now() if self._clock is None else began) + wait_seconds
+
+    def _declare(self) -> float:
+        """Store the schedules of the worker's functions. Return how soon to do that again, if before the minute."""
+        try:
+            self._declared.store()
+        except Busy:  # The others can still fire.
+            return RETRY_SECONDS
+        return self._declared.every_seconds
 
     @contextmanager
     def running(self) -> Iterator[None]:

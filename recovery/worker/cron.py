@@ -2,55 +2,135 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import sqlalchemy as sa
 
 from recovery.app import FunctionRoutes, schedule_name
-from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.cron import Cron
+from recovery.errors import Busy, InvalidEnvelope, Misconfigured, RecoveryError
 from recovery.model.inputs.schedules import checked_schedule
-from recovery.model.messages import Message
 from recovery.model.schedules import ONCE
+from recovery.model.suggestions import suggested
+from recovery.operations.firing import ROW_LOCK_SECONDS
 from recovery.queue import Queue
-from recovery.worker.loop import logger
+from recovery.queue.runtime import DatabaseRuntime
+from recovery.repositories import Unit
+from recovery.repositories.declarations import RENEW_SECONDS, Declaration, DeclarationRepository, Declared, is_live
+from recovery.storage.log import warn_once
+from recovery.worker.loop import NO_ANSWER, logger
+
+RENAMED_SECONDS: Final = 5.0
+"""How often a worker looks if a function has aliases. A worker of an earlier release adds the former schedule again
+when it starts, and would fire it beside the new one."""
 
 
 class DeclaredSchedules:
-    """Brings the stored schedules in line with a worker's functions. Raises Misconfigured if one would be refused."""
+    """Keeps the stored schedules in line with a worker's functions. Raises Misconfigured if one would be refused."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes]) -> None:
-        self._queue = queue
+        self._queue, self._functions = queue, functions
         self._known = {schedule_name(shared.queues[0], name) for shared in functions for name in shared.routes}
-        self._declared: dict[str, tuple[Cron, Message]] = {
-            schedule_name(function.queue, function.name): (route.cron, function.using(reply_to=None).message())
+        self._declared: dict[str, Declaration] = {}
+        self._looked_at: float | None = None
+        self._left_behind: set[str] = set()
+        scheduled = {
+            route.function: route.cron
             for shared in functions
             for route in shared.routes.values()
-            if route.cron is not None and (function := route.function) is not None
+            if route.cron is not None and route.function is not None
         }
-        if not self._declared:
-            return
-        if queue.runtime.is_service:
+        if scheduled and queue.runtime.is_service:
             logger.warning(
                 "A worker with a token cannot store the schedules of cron=. Run one with the database's URL."
             )
-            return
-        if queue.settings.principal is None:
+            scheduled = {}
+        if scheduled and queue.settings.principal is None:
             raise Misconfigured(
                 "A function has cron=, but nobody is named as the sender of its tasks. Start the worker with "
                 "--as NAME, or open its queue with principal=..."
             )
-        for name, (cron, message) in self._declared.items():
+        for function, cron in scheduled.items():
+            name, message = schedule_name(function.queue, function.name), function.using(reply_to=None).message()
             try:
-                checked_schedule(name, cron.expression, message, cron.zone, ONCE, False, queue.settings)
+                definition = checked_schedule(name, cron.expression, message, cron.zone, ONCE, False, queue.settings)
             except InvalidEnvelope as error:
                 raise Misconfigured(f"The schedule {name!r} cannot be stored: {error}") from error
+            self._declared[name] = Declaration(
+                definition, [schedule_name(function.queue, old) for old in function.aliases]
+            )
+            for warning in cron.warnings():
+                warn_once(f"In the schedule {name!r}: {warning}")
+        self.every_seconds = RENAMED_SECONDS if any(function.aliases for function in scheduled) else math.inf
 
     def store(self) -> None:
-        """Do it, unless it was done before. The schedule of an unknown function stays: it may be a newer worker's."""
-        if not self._known:
+        """Restore what others have changed. The schedule of an unknown function stays: it may be a newer worker's.
+
+        Raises Busy at the end if a schedule was locked.
+        """
+        runtime = self._queue.runtime
+        if not self._known or not isinstance(runtime, DatabaseRuntime):
             return
-        for name, (cron, message) in self._declared.items():
-            self._queue.add_schedule(name, cron.expression, message, zone=cron.zone, replace=True)
-        for schedule in self._queue.schedules():
-            if schedule.name in self._known and schedule.name not in self._declared:
-                self._queue.remove_schedule(schedule.name)
-        self._known = set()
+        stored = runtime.transactions.read(lambda connection: self._repository(connection).all())
+        busy = None
+        for name, change in self._changes(stored).items():
+            try:
+                runtime.transactions.write(
+                    lambda connection: change(self._repository(connection)),  # noqa: B023 - it is called at once
+                    repeatable=True,
+                    row_lock_seconds=ROW_LOCK_SECONDS,
+                )
+            except Busy as error:
+                busy = error
+            except NO_ANSWER:
+                raise
+            except Exception as error:  # noqa: BLE001 - the row may be damaged, and must stop no other schedule
+                reason = str(error) if isinstance(error, RecoveryError) else type(error).__name__
+                logger.warning("The schedule %r cannot be stored, and is tried again in a minute: %s", name, reason)
+        if busy is not None:
+            raise busy
+        self._looked_at = stored.now
+        self._name_left_behind(stored)
+
+    def _repository(self, connection: sa.Connection) -> DeclarationRepository:
+        return DeclarationRepository(Unit(connection, self._queue.settings))
+
+    def _changes(self, stored: Declared) -> dict[str, Callable[[DeclarationRepository], object]]:
+        """Return a transaction for each schedule that needs one. Usually, one for all says that they are declared."""
+        changes: dict[str, Callable[[DeclarationRepository], object]] = {}
+        since, is_first, unchanged = self._looked_at, self._looked_at is None, []
+        for name, declaration in self._declared.items():
+            if is_first or not stored.is_stored(declaration):
+                changes[name] = partial(
+                    DeclarationRepository.declare, declaration=declaration, known=self._known, since=since
+                )
+            elif stored.now - (stored.rows[name].declared_at or 0) >= RENEW_SECONDS:
+                unchanged.append(name)
+        if unchanged:
+            changes[unchanged[0]] = partial(DeclarationRepository.renew, names=unchanged)
+        taken = {old for name, declaration in self._declared.items() for old in (name, *declaration.former_names)}
+        for name in sorted(stored.rows.keys() & self._known - taken):
+            if is_first:
+                changes[name] = partial(DeclarationRepository.retire, name=name)
+            elif not is_live(stored.rows[name], stored.now):
+                changes[name] = partial(DeclarationRepository.retire_unless_live, name=name)
+        return changes
+
+    def _name_left_behind(self, stored: Declared) -> None:
+        """Name the schedules that nobody declares, if this worker lacks their function or has it in another queue."""
+        for name, row in stored.rows.items():
+            if name in self._known or name in self._left_behind or is_live(row, stored.now):
+                continue
+            function = name.removeprefix(schedule_name(row.queue, ""))
+            if function != name and any(
+                row.queue in shared.queues or function in shared.routes for shared in self._functions
+            ):
+                self._left_behind.add(name)
+                logger.warning(
+                    "The schedule %r calls a function that this worker does not have in that queue. If the function "
+                    "is gone or has moved, run: %s",
+                    name,
+                    suggested("schedule remove", name),
+                )
