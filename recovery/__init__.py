@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 from recovery.app import App
 from recovery.compat import paths as _paths
-from recovery.compat.methods import Settlement
 from recovery.errors import (
     BatchFailed,
     Busy,
@@ -46,6 +45,7 @@ from recovery.model.messages import (
     Reply,
     Resolved,
     Retried,
+    Settlement,
     Task,
     Transition,
     Unsettled,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from recovery.compat.deprecation import deprecated, warn
@@ -11,7 +10,7 @@ from recovery.compat.settings import Kind
 from recovery.errors import Fenced, InvalidEnvelope
 from recovery.model.encoding.canonical import REPLY_PREFIX
 from recovery.model.inputs.claims import Finish, checked_finish
-from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Verdict
+from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
 from recovery.storage.transactions import Savepoints, Transactions, Work
 
@@ -20,16 +19,6 @@ if TYPE_CHECKING:
     from recovery.repositories.public import Units
 
 R = TypeVar("R")
-
-
-@dataclass(frozen=True, slots=True)
-class Settlement:
-    """Deprecated: the arguments of `settle`, as an item of `settle_batch`."""
-
-    delivery: Delivery
-    delivered: bool
-    error: object = field(default=None, repr=False)
-    permanent: bool = False
 
 
 class FormerRun:

@@ -355,6 +355,16 @@ class Task:
 
 
 @dataclass(frozen=True, slots=True)
+class Settlement:
+    """Deprecated: the arguments of `settle`, as an item of `settle_batch`."""
+
+    delivery: Delivery
+    delivered: bool
+    error: object = field(default=None, repr=False)
+    permanent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Reply:
     """A reply as it is stored. `status` is how the task ended, `state` how the delivery stands."""
 

@@ -258,3 +258,29 @@ def test_9_1_the_sample_of_688dd75(empty_url, database_url):
         (request,) = queue.tasks(state="suspended")
         assert run_request(queue, app, request.task_id, answers={"boss": "yes"}).result == ["A", "B", "yes", "C"]
         assert (ran, [each.name for each in (*queue.schedules(), *queue.webhooks())]) == (["c"], ["nightly", "pulls"])
+
+
+def test_9_1_the_sample_of_97fd088(empty_url, database_url):
+    """Its open approval can still be given. The request keeps its title, its cost and its named steps."""
+    told, ran, app = samples.load("97fd088", empty_url), [], recovery.App()
+    migrate(empty_url)
+    assert catalog_of(empty_url) == catalog_of(database_url)
+
+    def draft(topic):
+        ran.append("draft")
+
+    @app.task(queue="posts", steps=True)
+    def write(task, topic: str) -> str:
+        return task.named("publish").call(publish.message(task.named("draft").once(draft, topic)))
+
+    @app.task(queue="publish", approval="editor")
+    def publish(text: str) -> str:
+        ran.append("publish")
+        return text.upper()
+
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
+        check_rows(queue, "97fd088", told)
+        assert queue.access(told["token"]) is not None
+        assert [task.task_id for task in queue.tasks(function="write", state="open")] == [told["post"]]
+        post = run_request(queue, app, told["post"], answers={"editor": "yes"})
+        assert (post.result, post.title, post.cost_usd, ran) == ("ABOUT TEA", "A post", 0.25, ["publish"])

@@ -1,6 +1,7 @@
 """Every name, argument, option, route and import path of a release is still there.
 
-`surfaces/` has a line for each. A release adds its list with `python -m tests.upgrade.test_surfaces`.
+`surfaces/` has a line for each. A release adds its list with `python -m tests.upgrade.test_surfaces`,
+and the paths of its public names with `paths.py`.
 """
 
 import dataclasses
@@ -20,6 +21,14 @@ from recovery.http.openapi import document
 SURFACES = Path(__file__).parent / "surfaces"
 MADE_BY_THE_LIBRARY = re.compile(r"recovery\.(Task|Reply|Transition|Fenced|Ack|Claim|Delivery|Counts|Explanation)\(")
 UNDOCUMENTED = {"905cba8": re.compile(r"recovery\.\w+Repository[.(]")}
+NEVER_EXPORTED = {
+    "recovery.handlers:adapted",
+    "recovery.testing.recording:LATER_FIELDS",
+    "recovery.testing.recording:REPLY",
+    "recovery.testing.recording:fingerprint",
+}
+"""Helpers in modules of 905cba8 that had no `__all__`. None of its pages names them."""
+RELEASES = sorted(file.name.partition(".")[0] for file in SURFACES.glob("*.surface.txt"))
 KINDS = {"KEYWORD_ONLY": "keyword", "VAR_KEYWORD": "any keyword", "VAR_POSITIONAL": "any"}
 
 
@@ -70,7 +79,7 @@ def surface():
             yield from (f"{route} -> {status}" for status in operation["responses"])
 
 
-@pytest.mark.parametrize("release", sorted(file.name.partition(".")[0] for file in SURFACES.glob("*.surface.txt")))
+@pytest.mark.parametrize("release", RELEASES)
 def test_nothing_is_gone(release):
     """A required argument may become optional."""
     today = set(surface())
@@ -87,6 +96,20 @@ def test_every_module_can_be_imported():
             module = importlib.import_module(path)
             assert module is importlib.import_module(module.__name__)
     assert inspect.isfunction(recovery.migrate)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_every_public_name_is_at_each_of_its_old_paths(release):
+    """There it is the very object that users import today, and no inner class of the same name."""
+    wrong = []
+    for line in (SURFACES / f"{release}.paths.txt").read_text().splitlines():
+        export, path = line.split()
+        module, name = export.split(":")
+        if export not in NEVER_EXPORTED:
+            public = getattr(importlib.import_module(module), name)
+            if getattr(importlib.import_module(path), name, wrong) is not public:
+                wrong.append(line)
+    assert wrong == []
 
 
 def test_a_moved_module_has_its_names():
