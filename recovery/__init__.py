@@ -23,6 +23,8 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
+from recovery.handlers import Finish, Later, Permanent, Postponed, Retry, current_claim, progress, report_cost
+from recovery.integrations.logs import TaskLogFilter
 from recovery.model.access.webhooks import RefusedDelivery, Webhook
 from recovery.model.functions import TaskFunction
 from recovery.model.inputs.costs import RequestCost
@@ -99,9 +101,11 @@ __all__ = [
     "Explanation",
     "Fenced",
     "Finding",
+    "Finish",
     "InboxRepository",
     "InvalidEnvelope",
     "JournalRepository",
+    "Later",
     "Log",
     "ManualClock",
     "Message",
@@ -112,6 +116,8 @@ __all__ = [
     "Overloaded",
     "Overview",
     "PayloadCollision",
+    "Permanent",
+    "Postponed",
     "Queue",
     "QueueStatus",
     "ReadOnly",
@@ -125,6 +131,7 @@ __all__ = [
     "RequestCost",
     "Resolved",
     "Retried",
+    "Retry",
     "Schedule",
     "SchemaMismatch",
     "Settings",
@@ -134,6 +141,7 @@ __all__ = [
     "StepStatus",
     "Task",
     "TaskFunction",
+    "TaskLogFilter",
     "TaskRepository",
     "Transition",
     "Unauthorized",
@@ -147,10 +155,13 @@ __all__ = [
     "alembic_autogenerate",
     "alembic_filter",
     "alembic_upgrade",
+    "current_claim",
     "migrate",
     "open_async_engine",
     "open_engine",
     "prepare_engine",
+    "progress",
+    "report_cost",
     "restore",
 ]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
@@ -14,7 +15,7 @@ from recovery.model.cron import Cron
 from recovery.model.durations import Duration
 from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFunction
 from recovery.model.inputs.schedules import NAME_BYTES_MAX
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, Claim, ReplyTo
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, ReplyTo
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
 from recovery.model.schedules import FUNCTION_PREFIX
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
@@ -24,7 +25,10 @@ from recovery.storage.settings import Backoff, checked_backoff
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
+T = TypeVar("T")
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+SessionFactory = Callable[[], Any]
+"""A sessionmaker, async_sessionmaker or scoped_session, or any other function that returns a new session."""
 A = TypeVar("A", bound=Around)
 F = TypeVar("F", bound=Callable[..., Any])
 SLOTS_MAX: Final = 10_000
@@ -59,6 +63,8 @@ class Route:
     cron: Cron | None = None
     approval: str | None = None
     approval_valid_seconds: Duration | None = None
+    session: SessionFactory | bool = False
+    """True stands for the factory of the App."""
 
     def __post_init__(self) -> None:
         check_guard(self.approval, self.approval_valid_seconds)
@@ -111,15 +117,18 @@ class _DecoratorGivingOne(Protocol):
 
 
 class _DecoratorGivingBoth(Protocol):
-    def __call__(
-        self, function: Callable[Concatenate[Claim, S, P], R], /
-    ) -> TaskFunction[Concatenate[Claim, S, P], P, R]: ...
+    def __call__(self, function: Callable[Concatenate[S, T, P], R], /) -> TaskFunction[Concatenate[S, T, P], P, R]: ...
 
 
 class App:
-    """Handlers and task functions. Run it with `recovery work --app MODULE:NAME`, or with `Worker(queue, app)`."""
+    """Handlers and task functions. Run it with `recovery work --app MODULE:NAME`, or with `Worker(queue, app)`.
 
-    def __init__(self) -> None:
+    `session` makes the sessions of the functions that ask for one with `session=True`. It is a `sessionmaker`,
+    `async_sessionmaker` or `scoped_session` on the queue's database, and you can also assign it later.
+    """
+
+    def __init__(self, *, session: SessionFactory | None = None) -> None:
+        self.session = None if session is None else checked_session_factory(session)
         self.routes: dict[str, Route | FunctionRoutes] = {}
         self.contexts: list[Around] = []
         self._context_indexes: dict[str, int] = {}
@@ -169,6 +178,14 @@ class App:
     def task(self, /, *, claim: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorGivingOne: ...
     @overload
     def task(self, /, *, steps: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorGivingOne: ...
+    @overload
+    def task(
+        self, /, *, claim: Literal[True], session: Literal[True] | SessionFactory, **options: Unpack[TaskOptions]
+    ) -> _DecoratorGivingBoth: ...
+    @overload
+    def task(
+        self, /, *, session: Literal[True] | SessionFactory, **options: Unpack[TaskOptions]
+    ) -> _DecoratorGivingOne: ...
     def task(
         self,
         function: Callable[..., Any] | None = None,
@@ -188,6 +205,7 @@ class App:
         zone: str = "UTC",
         claim: bool = False,
         steps: bool = False,
+        session: SessionFactory | bool = False,
         approval: str | None = None,
         approval_valid_seconds: Duration | None = None,
         **unknown: object,
@@ -200,24 +218,33 @@ class App:
         parameter gets the Claim. With `steps`, its first or next one gets what a handler gets as `task`.
         `approval` and `approval_valid_seconds` mean the same as in `handler`. `max_attempts`, `priority`, `expires_in`
         and `reply_to` are the defaults of its messages.
+
+        With `session=True`, its first or next parameter gets a session from the App's factory, and the worker commits
+        its changes together with the end of the task. `session` can also be a factory for this function alone.
         """
         for option in unknown:
-            names = ", ".join([*TaskOptions.__annotations__, "claim", "steps"])
+            names = ", ".join([*TaskOptions.__annotations__, "claim", "session", "steps"])
             remedy = _OPTION_REMEDIES.get(option, f"Its options are {names}.")
             raise Misconfigured(f"@app.task has no option {option}. {remedy}")
         if function is not None and not callable(function) and not isinstance(function, classmethod):
             raise Misconfigured('Name the queue by its keyword: @app.task(queue="mail")')
         checked_int(max_attempts, "max_attempts", 1, ATTEMPTS_LIMIT, Misconfigured)
+        if session and steps:
+            raise Misconfigured(
+                "A function with steps runs many times, so it cannot be one transaction. Leave out session=True, and "
+                "let it call a task function that has the session: task.call(function.message(...))"
+            )
         defaults = _message_defaults(priority, expires_in, reply_to)
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
         options |= {"permanent": permanent if isinstance(permanent, tuple) else (permanent,)}
         options |= {"takes_claim": claim, "takes_steps": steps}
+        options |= {"session": session if isinstance(session, bool) else checked_session_factory(session)}
         options |= {"approval": approval, "approval_valid_seconds": approval_valid_seconds}
 
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
             shared = self._functions_of(queue)
             task: TaskFunction[..., ..., Any] = TaskFunction(
-                function, shared.queues[0], name, aliases, max_attempts, bool(claim) + bool(steps), defaults
+                function, shared.queues[0], name, aliases, max_attempts, bool(claim) + bool(steps or session), defaults
             )
             names = (task.name, *task.aliases)
             if taken := [name for name in names if name in shared.routes]:
@@ -297,13 +324,37 @@ class App:
         return function
 
     def on_failure(self, function: F) -> F:
-        """Register `function(error, claim)`, plain or async, which is called when an attempt fails."""
+        """Register `function(error, claim)`, plain or async, which is called when an attempt fails.
+
+        `claim.is_final` says whether the task has failed for good.
+        """
         try:
             signature_of(function).bind(None, None)
         except TypeError as error:
             raise Misconfigured("A function for on_failure takes two arguments: the error and the claim.") from error
         self.failure_hooks.append(function)
         return function
+
+    def report_to_sentry(self) -> None:
+        """Send each failure to Sentry, with the scope of its own attempt. Call `sentry_sdk.init` yourself."""
+        try:
+            from recovery.integrations import sentry
+        except ImportError as error:
+            raise Misconfigured("report_to_sentry needs the library sentry-sdk. Install it.") from error
+        if sentry.capture_failure not in self.failure_hooks:
+            self.contexts.insert(0, sentry.attempt_scope)  # Outermost, so that it covers the other contexts.
+            self._context_indexes = {name: index + 1 for name, index in self._context_indexes.items()}
+            self.failure_hooks.append(sentry.capture_failure)
+
+
+def checked_session_factory(factory: object) -> SessionFactory:
+    """Return what makes sessions. Raises Misconfigured."""
+    if not callable(factory) or inspect.isgeneratorfunction(factory) or inspect.isasyncgenfunction(factory):
+        raise Misconfigured(
+            "session must return a new session when it is called. Pass your sessionmaker, async_sessionmaker or "
+            "scoped_session, and not a session, an engine or a generator: App(session=sessionmaker(engine))"
+        )
+    return factory
 
 
 def schedule_name(queue: str, function_name: str) -> str:

@@ -39,8 +39,10 @@ __all__ = [
     "Later",
     "Permanent",
     "Postponed",
+    "Retry",
     "Stopped",
     "Suspended",
+    "current_claim",
     "load",
     "log",
     "progress",
@@ -52,6 +54,7 @@ __all__ = [
 Handler = Callable[..., Any]
 MEMBERS_MAX: Final = 5
 """How many exceptions of a group are shown."""
+TRACEBACK_VARIABLE: Final = "RECOVERY_TRACEBACK"
 _IMPORT_PATH: Final = re.compile(r"{0}:{0}".format(r"(?!\d)\w+(\.(?!\d)\w+)*"))
 
 
@@ -67,6 +70,7 @@ class RunningAttempt(Protocol):
     """What a handler may know of its own attempt."""
 
     claim: Claim
+    handlers_claim: Claim
     log: Log | None
 
     def should_stop(self) -> bool: ...
@@ -94,6 +98,16 @@ def __getattr__(name: str) -> Claim | None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     attempt = current.get() or only_attempt
     return None if attempt is None else attempt.claim
+
+
+def current_claim() -> Claim | None:
+    """Return the claim on the task that this code works on, or None outside a task.
+
+    It is kept in a context variable. So a thread that a handler starts has it only with a copy of the handler's
+    context, as `asyncio.to_thread` makes one.
+    """
+    attempt = current.get()
+    return None if attempt is None else attempt.handlers_claim
 
 
 def should_stop() -> bool:
@@ -149,6 +163,24 @@ class Later(Exception):
     def __init__(self, seconds: Duration, why: str = "delayed by its handler") -> None:
         super().__init__(why)
         self.seconds = checked_delay(seconds, "seconds")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.seconds, *self.args)
+
+
+class Retry(Exception):
+    """Raise this in a handler to fail the attempt, and to wait `seconds` in place of the backoff.
+
+    Unlike `Later`, it uses up an attempt, so the task fails once none is left. Raise it `from` the error that made
+    the attempt fail, and the task's reason names that error too.
+    """
+
+    def __init__(self, seconds: Duration, why: str = "its handler asked for another attempt") -> None:
+        super().__init__(why)
+        self.seconds = checked_delay(seconds, "seconds")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.seconds, *self.args)
 
 
 class Failed(Exception):
@@ -206,7 +238,12 @@ def load(name: str) -> Handler:
         handler: Handler = imported if path == name else imported()
     except (Exception, SystemExit) as error:  # The module may raise anything while it is imported.
         reason = str(error) if isinstance(error, ImportError | AttributeError | Misconfigured) else origin(error)
-        raise Misconfigured(f"The handler {name} cannot be loaded: {reason.rstrip('.')}.") from error
+        sentence = f"The handler {name} cannot be loaded: {reason.rstrip('.')}."
+        if os.environ.get(TRACEBACK_VARIABLE):
+            traceback.print_exception(error)
+        elif not isinstance(error, Misconfigured):
+            sentence += f" To see the whole traceback, which may show secrets, set {TRACEBACK_VARIABLE}=1."
+        raise Misconfigured(sentence) from error
     return handler
 
 

@@ -48,7 +48,7 @@ class CallerCheck:
         dialect, is_checked = runner.connection.dialect, self._own.first_check is None
         is_same = self._is_same.get(dialect)
         is_new = is_same is None
-        if is_new and not (is_same := runner.read(self._compare)):
+        if is_new and not (is_same := runner.read(lambda connection: is_same_database(connection, self._own))):
             warn_once(self._explain_other(runner))
         runner.has_tables_elsewhere = is_checked or not is_same
         if is_new and not is_checked:
@@ -68,11 +68,13 @@ class CallerCheck:
             "and give the workers the same."
         )
 
-    def _compare(self, connection: sa.Connection) -> bool:
-        backend, own = backend_of(connection), self._own.unchecked()
-        if connection.dialect is own.engine.dialect:
-            return True
-        return backend is backend_of(own.engine) and backend.is_same_database(connection, own.engine, own.read)
+
+def is_same_database(connection: sa.Connection, transactions: Transactions) -> bool:
+    """Whether a caller's connection leads to the database of a queue."""
+    backend, own = backend_of(connection), transactions.unchecked()
+    if connection.dialect is own.engine.dialect:
+        return True
+    return backend is backend_of(own.engine) and backend.is_same_database(connection, own.engine, own.read)
 
 
 class AsyncJoined(AsyncMethods):

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, JustFinished, Update, Updated
+from recovery.model.logs import Log
 from recovery.model.messages import Claim
 from recovery.model.validation import checked_text
 from recovery.model.workflows.new_steps import StepRefused
@@ -101,15 +102,17 @@ class ExchangeRepository(Repository):
         skipped = [task_id for task_id in task_ids if task_id not in rows]
         unlocked = LookupRepository(self.unit).stored_batch(skipped) if skipped else {}
         answers: list[Updated] = []
-        renewed, finished, ends, logs = [], [], [], []
+        renewed, finished, ends = [], [], []
+        logs: list[tuple[TaskRow, Log]] = []
         for update in updates:
             row = rows.get(update.claim.task_id)
             if row is None:
-                answer = self._final_answer(unlocked.get(update.claim.task_id), update)
-                answers.append(answer or Updated(LOCKED, update.claim.fence))
+                answers.append(self._answer_without_lock(unlocked.get(update.claim.task_id), update))
                 continue
             if self.leases.refusal_reason(row, update.claim) is not None:
                 if answer := self._final_answer(row, update):
+                    # The task may have been finished in its handler's own transaction.
+                    logs += [(row, update.log)] if answer.state == states.DONE and update.log is not None else []
                     answers.append(answer)
                     continue
                 self.leases.resume_row(row)
@@ -159,6 +162,12 @@ class ExchangeRepository(Repository):
         whole_lines = keys_of(message for update in updates for message in update.then if message.if_open)
         busy = KeyRepository(self.unit).busy(names, whole_lines=whole_lines)
         return {task_id: row for task_id, row in rows.items() if busy.isdisjoint(needs.get(task_id, ()))}
+
+    def _answer_without_lock(self, row: TaskRow | None, update: Update) -> Updated:
+        answer = self._final_answer(row, update)
+        if answer is None or (answer.state == states.DONE and update.log is not None):
+            return Updated(LOCKED, update.claim.fence)
+        return answer
 
     def _final_answer(self, row: TaskRow | None, update: Update) -> Updated | None:
         """Answer an update unless its claim can be resumed. Done and lost are final, so they need no lock."""

@@ -84,7 +84,9 @@ class History:
         is_resolution = task.state == states.DONE and task.resolved_at is not None
         if not is_resolution:
             calls: list[Call] = [*(step for step in self.steps if step.caller == row.number), *self.approvals]
-            changes = _changes(TASK, row, row.received_at, entries, task.reason, _first_state(task, calls, entries))
+            changes = _changes(
+                TASK, row, row.received_at, entries, _end_reason(task), _first_state(task, calls, entries)
+            )
             yield from _with_wakes(_with_blocking(row, changes), row, calls)
         for action in entries:
             if action.subject in (RETRY, RESOLVE):
@@ -130,6 +132,13 @@ def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Tr
     if row.ended_at == row.received_at:
         return [replace(later[-1], from_state=first.from_state)]
     return [blocked, replace(later[-1], from_state=states.BLOCKED)]
+
+
+def _end_reason(task: Task) -> str | None:
+    """Say why a task has ended. If a release has used up its only attempt, add the reason for that release."""
+    is_exhausted = task.state == states.FAILED and task.reason == states.ATTEMPTS_EXHAUSTED
+    has_details = task.max_attempts == 1 and task.last_error not in (None, states.LEASE_EXPIRED, states.RELEASED)
+    return f"{task.reason}: {task.last_error}" if is_exhausted and has_details else task.reason
 
 
 def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntryRow]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
 import socket
@@ -16,6 +15,7 @@ from typing import Final
 from recovery.compat.worker import FormerLoopMethods
 from recovery.errors import Busy, CommitUnknown, ReadOnly, RecoveryError, Unavailable
 from recovery.storage.clock import ManualClock
+from recovery.storage.log import logger as logger
 
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 PAUSE_SECONDS: Final = 1.0
@@ -23,8 +23,6 @@ PAUSE_SECONDS: Final = 1.0
 STEP_SECONDS: Final = 0.1
 """How soon a loop that waits notices that it should stop."""
 NO_ANSWER: Final = (Busy, Unavailable, CommitUnknown, ReadOnly)
-
-logger = logging.getLogger("recovery")
 
 
 def stop_signals() -> list[signal.Signals]:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from errno import EADDRINUSE
 from functools import cache
 from typing import Any, Final
+from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from recovery.errors import Misconfigured
 from recovery.model.overview import KINDS
@@ -22,6 +23,7 @@ from recovery.worker.execution.attempt import Kind, Outcome
 from recovery.worker.execution.slots import Slots
 from recovery.worker.loop import PAUSE_SECONDS, logger
 from recovery.worker.pool.processes import write_lines
+from recovery.worker.pool.pulses import Pulses
 
 BUCKETS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600, 21_600)
 
@@ -96,17 +98,19 @@ class AttemptPipe:
                     costs.labels(queue).inc(float(usd))
 
 
-def serve(open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None) -> int:
-    """Serve metrics on `PORT` of this computer, or on `HOST:PORT`, for ever."""
+def serve(
+    open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None, pulses: Pulses | None = None
+) -> int:
+    """Serve metrics and `/healthz` on `PORT` of this computer, or on `HOST:PORT`, for ever."""
     registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
     with open_queue() as queue:
         if not queue.runtime.is_service:  # A token cannot count the whole database.
             registry.register(_Collector(queue))
-        if not _serve_unless_taken(address, registry):
+        if not _serve_unless_taken(address, registry, pulses):
             logger.warning("The metrics port %s is in use. This worker serves its metrics once it is free.", address)
-            while not _serve_unless_taken(address, registry):
+            while not _serve_unless_taken(address, registry, pulses):
                 time.sleep(PAUSE_SECONDS)
     return 0
 
@@ -124,18 +128,34 @@ def _new_registry() -> Any:
     return CollectorRegistry()
 
 
-def _serve_unless_taken(address: str, registry: Any, seconds: float | None = None) -> bool:
+def _serve_unless_taken(
+    address: str, registry: Any, pulses: Pulses | None = None, seconds: float | None = None
+) -> bool:
     from prometheus_client import start_http_server
 
     host, _, port = address.rpartition(":")
     try:
-        _, thread = start_http_server(int(port), addr=host or "127.0.0.1", registry=registry)
+        server, thread = start_http_server(int(port), addr=host or "127.0.0.1", registry=registry)
     except (OSError, OverflowError, ValueError) as error:
         if getattr(error, "errno", None) == EADDRINUSE:
             return False
         raise Misconfigured(f"The metrics cannot be served on {address}: write PORT or HOST:PORT.") from error
+    server.set_app(_with_health(server.get_app(), pulses))
     thread.join(seconds)
     return True
+
+
+def _with_health(metrics: Any, pulses: Pulses | None) -> WSGIApplication:
+    """The health check reads no database: a restart would not cure an outage."""
+
+    def answer(request: WSGIEnvironment, start_response: StartResponse) -> Any:
+        if request["PATH_INFO"].rstrip("/") != "/healthz":
+            return metrics(request, start_response)
+        problem = None if pulses is None else pulses.problem()
+        start_response("503 Service Unavailable" if problem else "200 OK", [("Content-Type", "text/plain")])
+        return [f"{problem or 'ok'}\n".encode()]
+
+    return answer
 
 
 class _Collector:

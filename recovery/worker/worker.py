@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -32,6 +33,7 @@ from recovery.worker.execution.gate import check_guards, guarded
 from recovery.worker.execution.heartbeat import Heartbeat
 from recovery.worker.execution.runner import call_hooks, on_interrupt, run_to_end
 from recovery.worker.execution.scheduler import Scheduler
+from recovery.worker.execution.sessions import check_sessions, with_sessions
 from recovery.worker.execution.slots import FAILURES_MAX, Slots
 from recovery.worker.execution.state import Observers, WorkerState
 from recovery.worker.loop import handling_stop_signals, logger
@@ -39,6 +41,8 @@ from recovery.worker.pool.ledger import Ledger
 
 NOTE_SECONDS: Final = 60.0
 """How often the service notes a client that only claims."""
+LAST_HOOKS_SECONDS: Final = 1.5
+"""After the grace and the time that a handler has to end, the parent process waits only a little longer."""
 
 
 class Worker(FormerWorkerMethods):
@@ -85,6 +89,7 @@ class Worker(FormerWorkerMethods):
         self.app = handler if isinstance(handler, App) else App()
         check_guard(approval, approval_valid_seconds)
         routes = [guarded(route, approval, approval_valid_seconds) for route in _routes(handler, queues)]
+        routes = [with_sessions(route, self.app.session) for route in routes]
         self.slots = [Slots(route, slots, timeout_seconds, pause_after) for route in routes]
         checked_int(sum(group.count for group in self.slots), "The sum of all slots", 1, SLOTS_MAX, Misconfigured)
         self.queue = queue = sync_queue(queue)
@@ -96,6 +101,7 @@ class Worker(FormerWorkerMethods):
                 "--as NAME, or open its queue with principal=..."
             )
         check_guards(queue, [callee for group in self.slots for callee in group.callees], approval_valid_seconds)
+        check_sessions(queue, [callee for group in self.slots for callee in group.callees])
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._take_overrides()
         self.queues = self.execution_state.queues
@@ -141,6 +147,7 @@ class Worker(FormerWorkerMethods):
         with _own_event_loop() as loop, _interruptible():
             if has_hooks:
                 run_to_end(loop, self._start_hooks())
+            self._loop, self._stop_hooks = loop, deque(self.app.stop_hooks)
             scheduler = self._new_scheduler(loop, is_inline=is_inline, drain=drain, once=once)
             try:
                 if is_inline:
@@ -149,8 +156,31 @@ class Worker(FormerWorkerMethods):
                     run_to_end(loop, self._serve(scheduler))
             finally:
                 if has_hooks:
-                    run_to_end(loop, call_hooks(self.app.stop_hooks))
+                    run_to_end(loop, self._remaining_stop_hooks())
         return scheduler
+
+    async def _remaining_stop_hooks(self) -> None:
+        while self._stop_hooks:
+            await call_hooks([self._stop_hooks.popleft()])
+
+    def call_stop_hooks_now(self) -> None:
+        """From another thread, give the functions for `on_stop` a moment, before a stuck process is killed."""
+        if not self._stop_hooks:
+            return
+        for attempt in self.execution_state.run.attempts.copy():
+            attempt.was_interrupted = True  # A hook may close what it uses, and that failure is not its own.
+        has_ended = threading.Event()
+
+        async def call() -> None:
+            await self._remaining_stop_hooks()
+            has_ended.set()
+
+        if self._loop.is_running():
+            asyncio.run_coroutine_threadsafe(call(), self._loop)
+        else:
+            threading.Thread(target=run_to_end, args=[self._loop, call()], daemon=True).start()
+        if not has_ended.wait(LAST_HOOKS_SECONDS):
+            logger.warning("A handler does not end, and its process is killed before on_stop has finished.")
 
     async def _start_hooks(self) -> None:
         for hook in self.app.start_hooks:

@@ -50,6 +50,12 @@ def claimed(claim: recovery.Claim, n: int) -> bool:
 def stepping(claim: recovery.Claim, task: Steps, n: int) -> None:
     task.call_all([export.message(n)])
 
+@app.task(session=True, priority=3, reply_to=None)
+def reward(session: Session, order_id: int) -> None: ...
+
+@app.task(session=True, claim=True)
+def both(session: Session, claim: recovery.Claim, order_id: int) -> None: ...
+
 class Mail(TypedDict):
     address: str
 
@@ -66,6 +72,8 @@ async def use(session: Session, later: recovery.AsyncQueue, mail: Mail, claim: r
     export.delay(7)  # refused
     claimed.message("1")  # refused
     stepping.message()  # refused
+    queue.send_all([reward.message(7), both.message(order_id=7)])
+    reward.message(session, 7)  # refused
     app.task(max_atempts=5)  # refused
 
 def use_repositories(session: Session) -> None:

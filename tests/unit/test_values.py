@@ -69,6 +69,10 @@ ERRORS: list[Exception] = [
     PayloadCollision("m-1"),
     NotFound("m-1", ["t", "u"]),
     BatchFailed([Ack("stored", "t", duplicate=False)], 1, FENCED),
+    recovery.Later(30),
+    recovery.Retry(30, "not yet"),
+    recovery.Permanent("no such order"),
+    recovery.Postponed("the bank is away", seconds=30),
 ]
 ERRORS += [
     kind()

@@ -53,7 +53,9 @@ def factories(tmp_path, monkeypatch):
 def test_load_calls_a_factory(factories):
     assert isinstance(handlers.load("job_factories:create()"), App)
     assert handlers.load("job_factories:create").__name__ == "create"
-    with pytest.raises(Misconfigured, match=r"cannot be loaded: KeyError at job_factories\.py:3\.$"):
+    with pytest.raises(
+        Misconfigured, match=r"cannot be loaded: KeyError at job_factories\.py:3\. .*RECOVERY_TRACEBACK=1"
+    ):
         handlers.load("job_factories:broken()")
 
 

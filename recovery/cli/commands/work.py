@@ -24,9 +24,10 @@ from recovery.cli.input.files import read_text
 from recovery.cli.input.limits import AttemptsMax, ChainTasksMax, MaxHops, Retention, check_settings, chosen
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError, blaming
 from recovery.cli.options import AsJson, Check, Schema, TablePrefix, UrlOrService, age, open_with_retry, shown
-from recovery.cli.output.outcomes import WorkReporter
+from recovery.cli.output.outcomes import WorkReporter, print_notice
 from recovery.compat.handlers import current_handler
 from recovery.errors import Misconfigured
+from recovery.integrations.logs import log_as_json
 from recovery.model.encoding.display import one_line
 from recovery.model.messages import DEFAULT_QUEUES
 from recovery.model.validation import JSON_BYTES_MAX, checked_names, checked_text
@@ -134,7 +135,12 @@ Drain = Annotated[
 ]
 Once = Annotated[bool, typer.Option("--once", help="Handle one at most, then end.")]
 MetricsAddress = Annotated[
-    str | None, typer.Option("--metrics", metavar="PORT", help="Serve Prometheus metrics at 127.0.0.1:PORT/metrics.")
+    str | None,
+    typer.Option("--metrics", metavar="PORT", help="Serve Prometheus metrics at 127.0.0.1:PORT/metrics, and /healthz."),
+]
+MaxTasks = Annotated[int | None, typer.Option(min=1, metavar="NUMBER", help="Replace a process after so many tasks.")]
+LogFormat = Annotated[
+    str, typer.Option(metavar="FORMAT", help="text, or json: write each log record to standard error as one line.")
 ]
 
 
@@ -182,6 +188,8 @@ class WorkOptions(Options):
     attempts_max: AttemptsMax = None
     retention_seconds: Retention = None
     metrics_address: MetricsAddress = None
+    max_tasks: MaxTasks = None
+    log_format: LogFormat = "text"
     check: Check = False
     url: UrlOrService
     table_prefix: TablePrefix = ""
@@ -193,9 +201,11 @@ class WorkOptions(Options):
             raise error
         pool = self._pool()
         hide_urls(self.url)
+        if self.log_format == "json":
+            log_as_json()
         if not (self.drain or self.once):
             names = one_line(", ".join(self.queues or self.app or DEFAULT_QUEUES))
-            print(f"Waiting for tasks of {names} in {shown(self.url)}", file=sys.stderr, flush=True)
+            print_notice(f"Waiting for tasks of {names} in {shown(self.url)}")
         return pool.run()
 
     def usage_errors(self) -> Iterator[UsageError]:
@@ -225,6 +235,8 @@ class WorkOptions(Options):
             yield UsageError("approval_valid", "--approval-valid needs --approval.")
         if self.agent is not None and self.slots > 1 and self.worktree is None:
             yield UsageError("slots", "Agents work in a folder one at a time. For --slots, add --worktree.")
+        if self.log_format not in ("text", "json"):
+            yield UsageError("log_format", "--log-format must be text or json.")
 
     def mistakes(self) -> list[OptionError]:
         mistakes = self.mistakes_without_database()
@@ -321,6 +333,8 @@ class WorkOptions(Options):
             reload=self.reload,
             purges=not (self.drain or self.once or is_service(self.url)),
             metrics_address=self.metrics_address,
+            max_tasks=self.max_tasks,
+            logs_json=self.log_format == "json",
             is_app=bool(self.app),
         )
         return WorkerPool(

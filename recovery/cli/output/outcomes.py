@@ -14,13 +14,14 @@ from recovery import Queue
 from recovery.cli.options import ID_CHARACTERS
 from recovery.cli.output.terminal import print_error, reserve_output
 from recovery.errors import Misconfigured, RecoveryError
+from recovery.integrations.logs import is_logging_json
 from recovery.model.encoding.display import one_line
 from recovery.model.labels import logged_name
 from recovery.model.states import FAILED
 from recovery.model.suggestions import suggested
 from recovery.worker import Outcome
 from recovery.worker.execution.attempt import Kind
-from recovery.worker.loop import NO_ANSWER
+from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool.config import PoolConfig
 from recovery.worker.pool.processes import write_lines
 
@@ -33,9 +34,12 @@ class WorkReporter:
     def __init__(self, config: PoolConfig, *, as_json: bool) -> None:
         self._output, self._named_queues = reserve_output().fileno(), config.queues or ()
         self._describe = outcome_json if as_json else outcome_text
+        self._is_silent = config.logs_json and not as_json  # The log has the same.
         self._has_times = not (config.drain or config.once or as_json)  # Who waits for the end needs no times.
 
     def attempts_ended(self, outcomes: Sequence[Outcome]) -> None:
+        if self._is_silent:
+            return
         at = time.strftime("%H:%M:%S  ") if self._has_times else ""
         lines = (f"{at}{self._describe(outcome)}\n".encode(errors="backslashreplace") for outcome in outcomes)
         with suppress(OSError):  # A closed terminal or a full disk must not cost running tasks their attempts.
@@ -49,7 +53,15 @@ class WorkReporter:
         print_error(f"{error} Waiting for a change of the code.")
 
     def code_changed(self, file: Path) -> None:
-        print(f"{file.name} has changed. Restarting.", file=sys.stderr, flush=True)
+        print_notice(f"{file.name} has changed. Restarting.")
+
+
+def print_notice(sentence: str) -> None:
+    """Tell the user what the worker does: on standard error, or as a record if the log is JSON."""
+    if is_logging_json():
+        logger.info("%s", sentence)
+    else:
+        print(sentence, file=sys.stderr, flush=True)
 
 
 def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
@@ -57,7 +69,7 @@ def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
     with suppress(RecoveryError):
         for name in names:
             if not (queue.has_open([name]) or queue.tasks(queue=name, limit=1)):
-                print(f"Warning: Found no tasks in {name!r}. Check the name: {suggested('status')}", file=sys.stderr)
+                print_notice(f"Warning: Found no tasks in {name!r}. Check the name: {suggested('status')}")
 
 
 def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
@@ -65,13 +77,11 @@ def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
     with suppress(*NO_ANSWER):
         for status in queue.queues(with_ended=False):
             if status.queue in names and status.paused and status.waiting + status.later:
-                print(f"--drain waits for {status.queue!r}, which is {one_line(status.paused)}.", file=sys.stderr)
+                print_notice(f"--drain waits for {status.queue!r}, which is {one_line(status.paused)}.")
             elif status.queue in names and status.later:
-                print(f"--drain also waits for delayed tasks of {status.queue!r}: {status.later}.", file=sys.stderr)
+                print_notice(f"--drain also waits for delayed tasks of {status.queue!r}: {status.later}.")
             if status.queue in names and status.suspended:
-                print(
-                    f"--drain also waits for suspended tasks of {status.queue!r}: {status.suspended}.", file=sys.stderr
-                )
+                print_notice(f"--drain also waits for suspended tasks of {status.queue!r}: {status.suspended}.")
 
 
 def outcome_json(outcome: Outcome) -> str:

@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from weakref import WeakSet
 
 from recovery.compat.claims import update_in_place
 from recovery.handlers import Postponed
@@ -17,6 +18,9 @@ from recovery.model.logs import Log
 from recovery.model.messages import Claim
 from recovery.model.workflows.steps import NewStep, StepNote
 from recovery.worker.execution.callees import Callee
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
 
 POLL_SECONDS: Final = 0.2
 """How often running handlers are checked."""
@@ -112,6 +116,10 @@ class Attempt:
     has_returned = False
     has_own_finish = False
     """Whether the handler has called `finish` for this claim. It may not have committed that."""
+    has_sent_commit = False
+    """Whether the worker has tried to commit the function's session. Then only the task's row says how it ended."""
+    sessions: WeakSet[Session] | None = None
+    """The sessions in which the handler has begun a transaction."""
     has_thread = False
     """Whether an async handler has a function of `once` running in a thread."""
     is_storing = False
@@ -155,6 +163,11 @@ class Attempt:
             return False
         self.was_interrupted = True
         return True
+
+    def notice_timeout(self) -> None:
+        """Count a timeout that has not reached the handler as if it had: a later result may be incomplete."""
+        if self.interruption is not None and self.interruption.kind == "failed":
+            self.was_interrupted = True
 
     def news_in(self, log: Log) -> Log:
         """Return a log without the output that is stored already."""

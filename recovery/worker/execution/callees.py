@@ -19,7 +19,11 @@ from recovery.model.workflows.approvals import Guard
 class Callee:
     """A handler or a task function with its limits. Raises Misconfigured if no payload could fit it."""
 
+    has_left_transaction = False
+    """Whether the worker has warned that it leaves a transaction open."""
+
     def __init__(self, route: Route, timeout_seconds: Duration | None) -> None:
+        self.new_session = None if isinstance(route.session, bool) else route.session
         self.guard = None if route.approval is None else Guard(route.approval, as_seconds(route.approval_valid_seconds))
         self.handler, self.backoff, self.permanent = route.handler, route.backoff, route.permanent
         self.timeout_seconds = as_seconds(timeout_seconds if route.timeout_seconds is None else route.timeout_seconds)
@@ -36,12 +40,14 @@ class Callee:
         else:
             self._wants_claim, self.takes_steps, self._parse = route.takes_claim, route.takes_steps, function._arguments
             _ = function._readers
+            first, second, *_ = *signature_of(self.handler).parameters, None, None
+            self._is_session_first = first == "session" or second == "claim"
 
     def unknown_parameter(self, claim: Claim) -> str | None:
         """Name an argument of a task that only another version of the function can take, if there is one."""
         return None if self._function is None else self._function._unknown_parameter(claim.payload)
 
-    def call(self, claim: Claim, new_steps: Callable[[Callee], object]) -> Any:
+    def call(self, claim: Claim, new_steps: Callable[[Callee], object], session: object = None) -> Any:
         """Call it for a task. `new_steps` returns what it gets as `task`, if it takes steps."""
         try:
             payload = claim.payload if self._parse is None else self._parse(claim.payload)
@@ -53,6 +59,8 @@ class Callee:
             given["task"] = new_steps(self)
         if self._function is None:
             return self.handler(payload, **given)
+        if session is not None:
+            given = {"session": session} | given if self._is_session_first else given | {"session": session}
         args, kwargs = payload
         return self.handler(*given.values(), *args, **kwargs)
 

@@ -17,6 +17,7 @@ from recovery.model.traces import untraced
 from recovery.queue import Queue
 from recovery.worker import endings
 from recovery.worker.execution.attempt import Attempt, Ending, Outcome
+from recovery.worker.execution.failures import Failures
 from recovery.worker.execution.state import LOCKED_MAX, Observers, RunState, WorkerState
 from recovery.worker.loop import NO_ANSWER, Lifecycle, logger
 
@@ -39,7 +40,10 @@ class Completer:
     The scheduler makes the usual exchange, so that a batch of endings and the next claims share a transaction.
     """
 
-    def __init__(self, state: WorkerState, run: RunState, observers: Observers, batch_max: int) -> None:
+    def __init__(
+        self, state: WorkerState, run: RunState, observers: Observers, batch_max: int, failures: Failures | None
+    ) -> None:
+        self._failures = failures
         self._state, self._run, self._observers = state, run, observers
         self._queue, self._batch_max = state.queue, batch_max
         self._unstored: dict[Attempt, Ending] = {}
@@ -123,6 +127,8 @@ class Completer:
             waited = max(0.0, claim.lease_until - lease_seconds - claim.available_at)
             ran = None if attempt.ended_at is None else attempt.ended_at - attempt.began_at
             outcomes.append(endings.outcome_of(claim, self._forget(attempt), answer, waited, ran, attempt.callee.name))
+            if self._failures is not None:
+                self._failures.after_storing(attempt, outcomes[-1])
         if outcomes:
             self._observers.report_all(outcomes)
 

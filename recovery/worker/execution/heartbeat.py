@@ -71,6 +71,8 @@ class Heartbeat:
         run, slot_count = self._state.run, self._state.slot_count
         if run.may_be_replaced:
             return "a handler has outlived its timeout or its claim, and its thread has not ended"
+        if self._state.tasks_left <= 0:
+            return "its process has had its --max-tasks, and is replaced when the last of them has ended"
         if run.runs_alone and run.running and slot_count > 1:
             return "it runs a task alone, whose earlier process or worker was lost"
         if run.must_drain and run.running:

@@ -10,13 +10,19 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Final
 
+from recovery.errors import Busy, RecoveryError
 from recovery.model.messages import Claim
 from recovery.queue import Queue
 from recovery.worker.execution.attempt import Attempt, Outcome, Stuck
+from recovery.worker.execution.outcome_log import log_outcomes
 from recovery.worker.execution.slots import Slots
-from recovery.worker.loop import PAUSE_SECONDS, Lifecycle
+from recovery.worker.loop import PAUSE_SECONDS, Lifecycle, logger
 from recovery.worker.pool.ledger import Ledger
 
+ONE_WRITER: Final = (
+    "SQLite has one writer at a time. If a handler has written, and keeps its transaction open, the worker waits for "
+    "it. Do slow work before the first write, and commit or close each connection before the handler ends."
+)
 LOCKED_MAX: Final = 100
 """With more endings than this waiting for locks, the worker claims nothing."""
 
@@ -33,6 +39,7 @@ class Observers:
 
     def report_all(self, outcomes: Sequence[Outcome]) -> None:
         """Report the attempts that one transaction has ended."""
+        log_outcomes(outcomes)
         if self.report_batch is not None:
             self.report_batch(outcomes)
             return
@@ -88,6 +95,8 @@ class WorkerState(Lifecycle):
         self.run = RunState()
         """The current run, or the last one."""
         self.is_retiring = False
+        self.tasks_left: float = math.inf
+        """How many more tasks the worker may claim."""
         self.rest_until = self.gap_ended_at = -math.inf
         self._checked_at = (self.now(), self.wall_time())
         self._error: Exception | None = None
@@ -121,6 +130,12 @@ class WorkerState(Lifecycle):
         if self.is_retiring:  # It is stopping already, but this is the first signal.
             self.is_retiring, self.stopping_since = False, time.monotonic()
         super().exit_at_second_signal(number)
+
+    def connection_lost(self, error: RecoveryError) -> None:
+        is_news = self.lost_since is None
+        super().connection_lost(error)
+        if is_news and type(error) is Busy and self.queue.runtime.url.get_backend_name() == "sqlite":
+            logger.warning(ONE_WRITER)
 
     def is_stopping(self) -> bool:
         """Whether the worker was told to stop."""

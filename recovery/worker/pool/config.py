@@ -28,5 +28,8 @@ class PoolConfig:
     purges: bool = False
     """Whether a further process deletes old tasks every minute."""
     metrics_address: str | None = None
+    max_tasks: int | None = None
+    """After how many tasks a process is replaced."""
+    logs_json: bool = False
     is_app: bool = False
     """Whether the handler is an App, whose failure hooks are called after its process has died."""

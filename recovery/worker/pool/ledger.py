@@ -98,7 +98,7 @@ def endings_after_death(ledger: bytes, cause: str) -> Iterator[tuple[Claim, Endi
         if record.began and record.interruption is not None:
             ending = endings.of_interruption(claim, record.interruption, record.backoff)
         elif not (record.began and cause):
-            ending = endings.released(claim, began=record.began)
+            ending = endings.stopped(claim) if record.began else endings.released(claim, began=False)
         else:
             reason = f"the process of the handler was ended by {cause}"
             if is_alone:

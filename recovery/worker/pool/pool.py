@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import mmap
 import os
 import signal
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,18 +20,22 @@ from typing import Final, Protocol
 from recovery.app import App
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Handler
+from recovery.integrations.logs import log_as_json
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED
 from recovery.queue import Queue
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
+from recovery.worker.execution.failures import with_message
+from recovery.worker.execution.outcome_log import log_outcomes
 from recovery.worker.execution.runner import call_hooks
 from recovery.worker.loop import NO_ANSWER
 from recovery.worker.pool import reloading
 from recovery.worker.pool.config import PoolConfig
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
 from recovery.worker.pool.processes import REPLACE, Job, Note, Processes
+from recovery.worker.pool.pulses import Pulses
 from recovery.worker.pool.purging import purge_job
 from recovery.worker.worker import Worker
 
@@ -71,6 +76,8 @@ class WorkerPool:
         self._make_handler, self._make_reporter = make_handler, make_reporter
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
         self._pipe = None if config.metrics_address is None else metrics.AttemptPipe()
+        self._pulses = None if config.metrics_address is None else Pulses(config.concurrency)
+        self._has_begun = mmap.mmap(-1, 1)
         self._has_failed = mmap.mmap(-1, 1)
         """Whether a task has failed for good. Shared by all processes, also those that die."""
 
@@ -92,10 +99,16 @@ class WorkerPool:
         if self._config.purges:
             jobs.append(purge_job(self._open_queue))
         if (address := self._config.metrics_address) is not None:
-            jobs.append(Job(lambda _: metrics.serve(self._open_queue, address, self._pipe), every_seconds=1.0))
+            jobs.append(
+                Job(lambda _: metrics.serve(self._open_queue, address, self._pipe, self._pulses), every_seconds=1.0)
+            )
         return jobs
 
     def _work(self, number: int, note: Note) -> int:
+        with nullcontext() if self._pulses is None else self._pulses.beating(number):
+            return self._run_worker(number, note)
+
+    def _run_worker(self, number: int, note: Note) -> int:
         config, reporter = self._config, self._make_reporter()
         with self._open_queue() as queue:
             try:
@@ -111,7 +124,10 @@ class WorkerPool:
                 self._pipe.announce(worker.slots)
             if config.reload:
                 threading.Thread(target=_retire_on_change, args=[worker, reporter], daemon=True).start()
-            if config.drain and number == 1:
+            worker.on_stuck = partial(_kill_process, worker)
+            worker.execution_state.tasks_left = config.max_tasks or math.inf
+            if config.drain and number == 1 and not self._has_begun[0]:
+                self._has_begun[0] = 1
                 reporter.drain_began(queue, worker.queues)
             _collect_garbage_rarely(sum(slots.count for slots in worker.slots))
             try:
@@ -120,7 +136,14 @@ class WorkerPool:
                 if not worker.execution_state.is_retiring:
                     raise
         note.take()
-        return REPLACE if worker.execution_state.is_retiring else 0
+        state = worker.execution_state
+        return REPLACE if state.is_retiring or (state.tasks_left <= 0 and not state.stopping) else 0
+
+    def _load(self, queue: Queue) -> Handler | App:
+        handler = self._make_handler(queue)
+        if self._config.logs_json:  # Again, because the application may have set up its own logging.
+            log_as_json()
+        return handler
 
     def _owner_of(self, number: int) -> str:
         return f"{self._owner}-{number}" if self._config.concurrency > 1 else self._owner
@@ -128,7 +151,7 @@ class WorkerPool:
     def _new_worker(self, queue: Queue, number: int) -> Worker:
         return Worker(
             queue,
-            self._make_handler(queue),
+            self._load(queue),
             owner=self._owner_of(number),
             queues=self._config.queues,
             slots=self._config.slots,
@@ -137,7 +160,6 @@ class WorkerPool:
             pause_after=self._config.pause_after,
             approval=self._config.approval,
             approval_valid_seconds=self._config.approval_valid_seconds,
-            on_stuck=lambda *_: os.killpg(0, signal.SIGKILL),  # The parent then ends the attempts.
         )
 
     def _after_death(self, number: int, ledger: bytes, cause: str) -> int:
@@ -155,16 +177,17 @@ class WorkerPool:
     def _end_attempts(self, queue: Queue, ended: list[tuple[Claim, Ending]]) -> None:
         outcomes = store_endings(queue, ended)
         self._report(self._make_reporter(), outcomes)
-        for (claim, _), outcome in zip(ended, outcomes, strict=True):
-            if self._config.is_app and (outcome.kind is Kind.FAILED or outcome.state == FAILED):
-                self._call_failure_hooks(queue, claim, ChildProcessError(outcome.error))
-
-    def _call_failure_hooks(self, queue: Queue, claim: Claim, error: Exception) -> None:
-        """Tell an App of a failure that its own process could not report."""
-        app, task = self._make_handler(queue), queue.task(claim.task_id)
-        if isinstance(app, App) and task is not None:
-            stored = {name: getattr(task, name) for name in ("payload", "sender", "deadline", "max_attempts")}
-            asyncio.run(call_hooks(app.failure_hooks, error, replace(claim, **stored)))
+        failures = [
+            (replace(claim, is_final=outcome.state == FAILED), ChildProcessError(outcome.error))
+            for (claim, _), outcome in zip(ended, outcomes, strict=True)
+            if outcome.kind is Kind.FAILED or outcome.state == FAILED
+        ]
+        # An App sets up its log when it is imported, and is told of the failures that its own process could not report.
+        app = self._load(queue) if self._config.is_app and failures else None
+        log_outcomes(outcomes)
+        if isinstance(app, App):
+            for claim, error in failures:
+                asyncio.run(call_hooks(app.failure_hooks, error, with_message(queue, claim)))
 
     def _report(self, reporter: Reporter, outcomes: Sequence[Outcome]) -> None:
         if any(outcome.state == FAILED for outcome in outcomes):
@@ -172,6 +195,12 @@ class WorkerPool:
         if self._pipe is not None:
             self._pipe.send(outcomes)
         reporter.attempts_ended(outcomes)
+
+
+def _kill_process(worker: Worker, *_: object) -> None:
+    """End a process whose handler does not end. The parent then ends its attempts."""
+    worker.call_stop_hooks_now()
+    os.killpg(0, signal.SIGKILL)
 
 
 def _retire_on_change(worker: Worker, reporter: Reporter) -> None:

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from recovery.errors import Misconfigured, RecoveryError
-from recovery.worker.loop import SIGNALS, stop_signals
+from recovery.worker.loop import SIGNALS, logger, stop_signals
 
 POLL_SECONDS: Final = 0.2
 LOOK_SECONDS: Final = POLL_SECONDS
@@ -226,8 +226,7 @@ class Processes:
 
     def _report_kill(self, number: int) -> None:
         """Say that a process was killed, as by lack of memory. If it was idle, no task's error shows that."""
-        with suppress(OSError):
-            write_lines(2, [f"A process was killed by signal {number}, and will be replaced.\n".encode()])
+        logger.warning("A process was killed by signal %d, and will be replaced.", number)
 
     def _on_signal(self, number: int, _frame: object) -> None:
         if not self._signal:

@@ -1,0 +1,1 @@
+"""What connects a worker with the tools of an application: its logs, and Sentry."""

@@ -1,0 +1,67 @@
+"""Log records that say which task they belong to, and their form as lines of JSON (clause 4.29)."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from recovery.handlers import current_claim
+from recovery.model.messages import Claim
+
+TASK_FIELDS: Final = ("task_id", "function", "queue", "attempt")
+_USUAL_ATTRIBUTES: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+
+
+def task_fields(claim: Claim | None) -> dict[str, Any]:
+    """Return what names an attempt in a log. Without a claim, each value is None."""
+    return {name: getattr(claim, name, None) for name in TASK_FIELDS}
+
+
+class TaskLogFilter(logging.Filter):
+    """Adds `task_id`, `function`, `queue` and `attempt` to each record, for a format such as `%(task_id)s`.
+
+    Add it to a handler of `logging`. Outside a task, the four are None. A record keeps the values that it has already.
+    """
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Add the fields, and let every record pass."""
+        for name, value in task_fields(current_claim()).items():
+            vars(record).setdefault(name, value)
+        return True
+
+
+class JsonFormatter(logging.Formatter):
+    """Writes a record as one line of JSON, with all that was passed to it as `extra`."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
+        line = {"time": time, "level": record.levelname, "logger": record.name, "message": record.getMessage()}
+        for name, value in vars(record).items():
+            if name not in _USUAL_ATTRIBUTES and value is not None:
+                line.setdefault(name, value)
+        if record.exc_info:
+            line["traceback"] = self.formatException(record.exc_info)
+        return json.dumps(line, default=str, skipkeys=True)
+
+
+def log_as_json() -> None:
+    """Write all records to standard error as JSON, in place of the root logger's handlers for the terminal."""
+    root = logging.getLogger()
+    if not root.handlers:  # Otherwise the application has chosen its level.
+        root.setLevel(logging.INFO)
+    logging.getLogger("recovery").setLevel(logging.INFO)
+    for handler in list(root.handlers):
+        if getattr(handler, "stream", None) in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
+            root.removeHandler(handler)
+    handler = logging.StreamHandler()
+    handler.addFilter(TaskLogFilter())
+    handler.setFormatter(JsonFormatter())
+    root.addHandler(handler)
+
+
+def is_logging_json() -> bool:
+    """Whether `log_as_json` is in effect, so that nothing else should be printed."""
+    return any(isinstance(handler.formatter, JsonFormatter) for handler in logging.getLogger().handlers)

@@ -1,0 +1,99 @@
+"""When the functions of `App.on_failure` are called, and with what (clause 4.28)."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from contextvars import Context, copy_context
+from dataclasses import dataclass, replace
+
+from recovery import handlers
+from recovery.errors import RecoveryError
+from recovery.model import states
+from recovery.model.exchange import Action, Unaffordable, Update
+from recovery.model.messages import Claim
+from recovery.queue import Queue
+from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """The arguments for the hooks, and the context variables to call them with."""
+
+    error: BaseException
+    claim: Claim
+    context: Context
+
+
+class Failures:
+    """The failures of one run of a worker that has hooks.
+
+    Most are reported in the attempt's slot, while its claim is still valid. The others show only when the ending is
+    stored, such as a result that the database refuses.
+    """
+
+    def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
+        self._queue, self._now = queue, now
+        self._was_final: dict[Attempt, bool] = {}
+        """Of the attempts that are reported, but not stored yet."""
+        self._in_doubt: dict[Attempt, Failure] = {}
+        self._late: deque[Failure] = deque()
+
+    def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
+        """Return the claim with which to call the hooks now, if the attempt has failed."""
+        if ending.update is None:
+            return None
+        if attempt.has_sent_commit:
+            self._in_doubt[attempt] = Failure(error, attempt.claim, copy_context())
+            return None
+        is_final = self._decide_if_final(attempt, ending.update)
+        if not is_final and ending.update.action is not Action.FAIL:
+            return None
+        self._was_final[attempt] = is_final
+        return replace(attempt.claim, is_final=is_final)
+
+    def _decide_if_final(self, attempt: Attempt, update: Update) -> bool:
+        """Say whether an update fails its task. Its wait is fixed here, so that the database will find the same."""
+        claim, settings = attempt.claim, self._queue.settings
+        if update.action is not Action.FAIL:
+            return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
+        if update.delay is None and not self._queue.runtime.is_service:  # A service has a backoff of its own.
+            update.delay = settings.backoff_seconds(claim.attempt)
+        database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
+        update.retryable = update.retryable and database_time + (update.delay or 0.0) < claim.deadline
+        return claim.is_last_attempt or not update.retryable
+
+    def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
+        """Keep a failure for `late` unless the hooks already know all about it."""
+        was_final, failure = self._was_final.pop(attempt, None), self._in_doubt.pop(attempt, None)
+        is_final = outcome.state == states.FAILED
+        if (is_final and not was_final) or (outcome.kind is Kind.FAILED and was_final is None):
+            failure = failure or Failure(handlers.Failed(outcome.error or outcome.state), attempt.claim, copy_context())
+            self._late.append(replace(failure, claim=replace(attempt.claim, is_final=is_final)))
+
+    def add_unaffordable(self, tasks: Sequence[Unaffordable], owner: str) -> None:
+        """Keep the failures of tasks whose request has spent its budget."""
+        for task in tasks:
+            bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
+            claim = replace(with_message(self._queue, bare), is_final=True)
+            self._late.append(Failure(handlers.Failed(task.reason), claim, copy_context()))
+
+    def has_late(self) -> bool:
+        """Whether `late` has anything."""
+        return bool(self._late)
+
+    def late(self) -> Iterator[Failure]:
+        """Yield each failure that is still to be reported, once."""
+        with suppress(IndexError):
+            while True:
+                yield self._late.popleft()
+
+
+def with_message(queue: Queue, claim: Claim) -> Claim:
+    """Return a claim with the payload and the options of its task, if they can be read."""
+    with suppress(RecoveryError):
+        if (task := queue.task(claim.task_id)) is not None:
+            names = ("payload", "sender", "deadline", "max_attempts", "key", "title")
+            return replace(claim, **{name: getattr(task, name) for name in names})
+    return claim

@@ -1,0 +1,51 @@
+"""Notices the sessions that a handler leaves in a transaction (clause 4.25)."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+import sqlalchemy as sa
+
+from recovery import handlers
+from recovery.worker.execution.attempt import Attempt
+from recovery.worker.loop import logger
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session, SessionTransaction
+
+LEFT_OPEN: Final = (
+    "Warning: %s has left a transaction of its session open. That keeps its locks, on SQLite even from this worker, "
+    "and the next task may commit its changes. Close the session before the handler ends (a scoped_session has "
+    "remove()), or let the worker do that: @app.task(session=True)."
+)
+
+
+def watch_sessions() -> None:
+    """Begin to notice transactions, if the application uses the ORM. No session or engine is changed by that."""
+    session_class = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
+    if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
+        sa.event.listen(session_class, "after_transaction_create", _on_begin)
+
+
+def _on_begin(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None and isinstance(attempt := handlers.current.get(), Attempt):
+        attempt.sessions = attempt.sessions or WeakSet()
+        attempt.sessions.add(session)
+
+
+def check_left_open(attempt: Attempt) -> None:
+    """Warn once for each handler. Roll back what a plain one has begun, if it did not return."""
+    callee = attempt.callee
+    for session in [session for session in attempt.sessions or () if session.in_transaction()]:
+        if not callee.has_left_transaction:
+            callee.has_left_transaction = True
+            logger.warning(
+                LEFT_OPEN, f"The function {callee.name!r}" if callee.name else f"The handler of {attempt.claim.queue!r}"
+            )
+        # Coroutines can share a session, and whoever has bound one to a connection owns its transaction.
+        if not (attempt.has_returned or callee.awaits_steps or isinstance(session.bind, sa.Connection)):
+            with suppress(sa.exc.SQLAlchemyError):
+                session.rollback()

@@ -1,0 +1,66 @@
+"""Functions with `session=True` change their rows exactly once, through kills and cancels (clause 4.26)."""
+
+import os
+import random
+import signal
+from contextlib import suppress
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import Message, Queue
+from tests.plugins.commands import wait_for
+
+pytestmark = pytest.mark.proof
+TASKS, KILLS = 300, 20
+SHOP = """
+import asyncio, os, random, time
+import recovery, sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+
+URL = os.environ["SHOP_URL"].replace("postgresql://", "postgresql+psycopg://")
+ADD = sa.text("UPDATE orders SET points = points + 1 WHERE id = :id")
+plain = recovery.App(session=sessionmaker(sa.create_engine(URL)))
+coroutines = recovery.App(session=async_sessionmaker(create_async_engine(URL.replace("sqlite:", "sqlite+aiosqlite:"))))
+
+@plain.task(session=True, backoff=0)
+def reward(session, order_id: int):
+    session.execute(ADD, {"id": order_id})
+    time.sleep(random.uniform(0, 0.02))
+    return os.getpid()
+
+@coroutines.task(session=True, backoff=0, name="reward")
+async def reward_async(session, order_id: int):
+    await session.execute(ADD, {"id": order_id})
+    await asyncio.sleep(random.uniform(0, 0.02))
+    return os.getpid()
+"""
+
+
+@pytest.mark.parametrize("app", ["plain", "coroutines"])
+def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app):
+    """The tasks come in portions, so that each kill meets a process at work."""
+    (command.folder / "shop.py").write_text(SHOP)
+    chance = random.Random(4)
+    with Queue.open(command.url, principal="shop") as queue:
+        with queue.engine.begin() as connection:
+            connection.exec_driver_sql("CREATE TABLE orders (id integer PRIMARY KEY, points integer)")
+            connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(TASKS)])
+        command.start("work", "--app", f"shop:{app}", "--slots", 3, "--lease-seconds", 5, SHOP_URL=command.url)
+        ids, killed = [], set()
+        for start in range(0, TASKS, TASKS // KILLS):
+            payloads = ({"recovery:function": "reward", "order_id": n} for n in range(start, start + TASKS // KILLS))
+            ids += [ack.task_id for ack in queue.send_all(Message("default", one, max_attempts=10) for one in payloads)]
+            process_id = queue.wait(ids[start], 120).result
+            for task in queue.tasks(state="running")[: chance.random() < 0.5]:
+                queue.cancel(task.task_id)
+            with suppress(ProcessLookupError):
+                os.kill(process_id, signal.SIGKILL)
+                killed.add(process_id)
+        wait_for(lambda: not queue.has_open())
+        with queue.engine.connect() as connection:
+            points = connection.exec_driver_sql("SELECT points FROM orders ORDER BY id").scalars().all()
+        states = [queue.task(task_id).state for task_id in ids]
+    assert points == [int(state == "done") for state in states]
+    assert (len(killed), set(states)) == (KILLS, {"done", "cancelled"})

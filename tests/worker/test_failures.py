@@ -1,0 +1,213 @@
+"""Retry, the failure hooks and Sentry (clauses 4.16, 4.22, 4.23 and 4.28)."""
+
+import asyncio
+import gc
+import threading
+import weakref
+from contextlib import asynccontextmanager, contextmanager, suppress
+
+import pytest
+import sentry_sdk
+from sentry_sdk.transport import Transport
+
+from recovery import App, Finish, Later, Message, Permanent, Postponed, Retry, report_cost
+from recovery.testing import run_claimable, run_request
+from recovery.worker import Worker
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.databases import only_sqlite
+
+
+@pytest.fixture
+def shop(open_queue):
+    return open_queue(principal="shop")
+
+
+def raising(error):
+    def work():
+        raise error
+
+    return work
+
+
+def failures_of(app):
+    failures = []
+    app.on_failure(lambda error, claim: failures.append((type(error).__name__, claim.attempt, claim.is_final)))
+    return failures
+
+
+def test_4_16_retry_uses_an_attempt_and_sets_the_wait(shop, way, clock, capsys):
+    failures = failures_of(way.app)
+
+    @way.task(permanent=Exception)
+    def call():
+        try:
+            raise ConnectionError("no answer")
+        except ConnectionError as error:
+            raise Retry(30) from error
+
+    task = run_request(shop, way.app, shop.send(call.message()).task_id)
+    assert (task.state, task.attempts, clock.now) == ("failed", 3, 1_060)
+    assert "ConnectionError: no answer" in task.reason
+    assert failures == [("Retry", 1, False), ("Retry", 2, False), ("Retry", 3, True)]
+    assert capsys.readouterr().err == ""
+
+
+def test_4_23_retry_beside_a_failure_sets_the_least_wait(shop):
+    app = App()
+    task_id = shop.send(app.task(raising(ExceptionGroup("", [KeyError(), Retry(300)]))).message()).task_id
+    run_claimable(shop, app)
+    assert (shop.task(task_id).attempts, shop.task(task_id).available_at) == (1, 1_300)
+
+
+@pytest.mark.parametrize(
+    ("error", "options", "expected"),
+    [
+        (KeyError(), {}, [("KeyError", 1, False)]),
+        (Permanent(), {}, [("Permanent", 1, True)]),
+        (KeyError(), {"expires_in": 1}, [("KeyError", 1, True)]),
+        (Retry(600), {"expires_in": 60}, [("Retry", 1, True)]),
+        (Postponed(), {"max_attempts": 1}, [("Postponed", 1, True)]),
+        (Postponed(), {}, []),
+        (Later(5), {"max_attempts": 1}, []),
+    ],
+)
+@only_sqlite
+def test_4_28_a_hook_can_tell_whether_the_task_has_failed_for_good(shop, way, error, options, expected):
+    failures = failures_of(way.app)
+    task_id = shop.send(way.task(**options)(raising(error)).message()).task_id
+    run_claimable(shop, way.app)
+    assert failures == expected
+    assert (shop.task(task_id).state == "failed") == any(is_final for *_, is_final in failures)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_4_28_a_stop_that_fails_a_task_is_reported(shop, is_async):
+    app = App()
+    failures = failures_of(app)
+
+    def plain():
+        worker.stop()
+        threading.Event().wait(60)
+
+    async def coroutine():
+        worker.stop()
+        await asyncio.Event().wait()
+
+    task_id = shop.send(app.task(coroutine if is_async else plain, max_attempts=1).message()).task_id
+    (worker := Worker(shop, app, grace_seconds=0)).run()
+    assert failures == [("InterruptedError", 1, True)]
+    assert "attempts exhausted: its worker was stopped" in str(shop.explain(task_id))
+
+
+def test_4_28_a_task_that_fails_for_its_budget_is_reported(shop, way):
+    reported = []
+
+    @way.app.on_failure
+    async def report(error, claim):
+        reported.append((str(error)[:12], claim.function, claim.is_final))
+
+    @way.task(backoff=0)
+    def spend():
+        report_cost(2)
+        raise Later(0)
+
+    shop.send(spend.using(budget_usd=1).message())
+    run_claimable(shop, way.app)
+    assert reported == [("budget spent", "spend", True)]
+
+
+def test_4_28_an_ending_that_the_service_refuses_is_reported(queue, remote):  # noqa: F811
+    app = App()
+    failures = failures_of(app)
+    forward = app.task(lambda: Finish(None, then=[Message("not for this token", {})]), name="forward")
+    task_id = remote.send(forward.message()).task_id
+    run_claimable(remote, app)
+    assert (queue.task(task_id).state, failures) == ("failed", [("Failed", 1, True)])
+
+
+@pytest.mark.parametrize(("error", "attempts"), [(KeyError(), 1), (Later(30), 0)])
+def test_4_22_a_context_cannot_swallow_an_exception(shop, way, error, attempts):
+    """The contexts around it see the exception too."""
+    seen = []
+
+    @way.app.around
+    @contextmanager
+    def outer():
+        try:
+            yield
+        except Exception as raised:  # noqa: BLE001
+            seen.append(raised)
+
+    @asynccontextmanager
+    async def quiet():
+        with suppress(Exception):
+            yield
+
+    way.app.around(quiet if way.name == "coroutines" else lambda: suppress(Exception))
+    task_id = shop.send(way.task()(raising(error)).message()).task_id
+    run_claimable(shop, way.app)
+    assert (shop.task(task_id).state, shop.task(task_id).attempts, seen) == ("pending", attempts, [error])
+
+
+class Picture:
+    pass
+
+
+@only_sqlite
+@pytest.mark.parametrize("kind", [KeyError, Postponed, Later, Retry])
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_4_28_a_failed_attempt_frees_its_variables(shop, way, kind, has_hook):
+    """It needs no garbage collection for that."""
+    pictures = []
+
+    @way.task()
+    def convert():
+        picture = Picture()
+        pictures.append(weakref.ref(picture))
+        raise kind(30)
+
+    if has_hook:
+        failures_of(way.app)
+    shop.send(convert.message())
+    gc.disable()
+    try:
+        run_claimable(shop, way.app)
+        assert pictures[0]() is None
+    finally:
+        gc.enable()
+
+
+@pytest.fixture
+def sentry_events():
+    events = []
+
+    class InMemory(Transport):
+        def capture_envelope(self, envelope):
+            events.append(envelope.get_event())
+
+    scope = sentry_sdk.get_global_scope()
+    scope.set_client(sentry_sdk.Client("http://key@127.0.0.1/1", transport=InMemory, default_integrations=False))
+    yield events
+    scope.client.close()
+    scope.set_client(None)
+
+
+@only_sqlite
+def test_4_28_sentry_gets_each_failure_with_the_scope_of_its_task(shop, way, sentry_events):
+    way.app.report_to_sentry()
+    way.app.report_to_sentry()
+    welcome = way.task(name="welcome")(lambda: sentry_sdk.set_user({"id": "customer-1"}))
+    poll = way.task(name="poll")(raising(Retry(30)))
+
+    @way.task(max_attempts=1)
+    def ship(order):
+        sentry_sdk.set_tag("order", order)
+        sentry_sdk.add_breadcrumb(message=order)
+        raise KeyError("address")
+
+    acks = shop.send_all([welcome.message(), poll.message(), ship.message("8"), ship.message("9")])
+    run_claimable(shop, way.app)
+    events = sorted(sentry_events, key=lambda event: event["tags"]["order"])
+    assert [event["tags"]["recovery.task_id"] for event in events] == [ack.task_id for ack in acks[2:]]
+    assert [[crumb["message"] for crumb in event["breadcrumbs"]["values"]] for event in events] == [["8"], ["9"]]
+    assert [(event.get("user"), event["tags"]["recovery.is_final"]) for event in events] == [(None, "true")] * 2

@@ -1,0 +1,78 @@
+"""A process that is replaced, stopped or frozen (clause 4.30)."""
+
+import os
+import signal
+from collections import Counter
+from contextlib import suppress
+
+import pytest
+import urllib3
+
+from recovery import Message, Queue
+from tests.plugins.commands import on_sqlite, wait_for
+from tests.plugins.ports import free_port
+
+SHOP = """
+import os, time, recovery
+from pathlib import Path
+
+app = recovery.App()
+app.task(os.getpid, name="plain")
+app.task(os.getpid, name="plain", queue="mail")
+
+@app.task
+def export():
+    Path("began").touch()
+    time.sleep(600)
+
+@app.on_stop
+async def stopped():
+    with open("stopped", "a") as file:
+        file.write("stopped\\n")
+"""
+PLAIN = {"recovery:function": "plain"}
+
+
+@pytest.fixture
+def queue(command):
+    (command.folder / "shop.py").write_text(SHOP)
+    with Queue.open(command.url, principal="me") as queue:
+        yield queue
+
+
+@pytest.mark.parametrize("options", [("--queue", "default"), ("--slots", 3)])
+def test_4_30_a_process_is_replaced_after_its_tasks(command, queue, options):
+    names = ["default"] * 7 if "--queue" in options else ["default", "mail"] * 3 + ["mail"]
+    queue.send_all(Message(name, PLAIN) for name in names)
+    assert command.run("work", "--app", "shop:app", "--drain", "--max-tasks", 5, *options).code == 0
+    assert sorted(Counter(task.result for task in queue.tasks(state="done")).values()) == [2, 5]
+    assert (command.folder / "stopped").read_text() == "stopped\n" * 2
+
+
+@on_sqlite
+def test_4_30_on_stop_runs_beside_a_thread_that_does_not_end(command, queue):
+    task_id = queue.send("default", {"recovery:function": "export"}).task_id
+    worker = command.start("work", "--app", "shop:app", "--grace", 0)
+    wait_for((command.folder / "began").exists)
+    worker.terminate()
+    command.end(worker)
+    assert (command.folder / "stopped").read_text() == "stopped\n"
+    assert (queue.task(task_id).state, queue.task(task_id).attempts) == ("pending", 0)
+
+
+@pytest.mark.proof
+@on_sqlite
+def test_4_30_the_health_check_fails_while_the_worker_is_frozen(command, queue):
+    def status():
+        with suppress(urllib3.exceptions.HTTPError):
+            return urllib3.request("GET", f"http://127.0.0.1:{port}/healthz", retries=False).status
+
+    command.start("work", "--app", "shop:app", "--metrics", port := free_port())
+    process_id = queue.wait(queue.send("default", PLAIN).task_id, 60).result
+    wait_for(lambda: status() == 200)
+    os.kill(process_id, signal.SIGSTOP)
+    try:
+        wait_for(lambda: status() == 503)
+    finally:
+        os.kill(process_id, signal.SIGCONT)
+    wait_for(lambda: status() == 200)

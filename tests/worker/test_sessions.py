@@ -1,0 +1,370 @@
+"""A task function as one transaction, and handlers that leave one open (clauses 4.25 and 4.26)."""
+
+import functools
+import threading
+from contextlib import contextmanager, suppress
+
+import pytest
+import sqlalchemy as sa
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
+
+from recovery import App, Finish, Later, Message, Misconfigured, Queue, Retry, progress, report_cost
+from recovery.handlers import Stopped, log, should_stop
+from recovery.testing import redirect, run_claimable, run_request, sent
+from recovery.worker import Worker
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.commands import wait_for
+from tests.plugins.databases import only_postgresql, only_sqlite
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Point(Base):
+    __tablename__ = "points"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    order_id: Mapped[int]
+
+
+class Shop:
+    """An application with an engine as it comes. Its functions are plain, or coroutines with an AsyncSession."""
+
+    def __init__(self, queue, url, way):
+        self.queue, self.app, self._is_async = queue, way.app, way.name == "coroutines"
+        url = url.replace("postgresql://", "postgresql+psycopg://")
+        self.engine = self.used_engine = sa.create_engine(url)
+        Base.metadata.create_all(self.engine)
+        self.app.session = sessionmaker(self.engine)
+        if self._is_async:
+            engine = create_async_engine(url.replace("sqlite:", "sqlite+aiosqlite:"), poolclass=sa.NullPool)
+            self.app.session, self.used_engine = async_sessionmaker(engine), engine.sync_engine
+        self.failures = []
+        self.app.on_failure(lambda error, claim: self.failures.append((type(error).__name__, claim.is_final)))
+
+    def task(self, **options):
+        def register(function):
+            @functools.wraps(function)
+            async def coroutine(session, *args, **kwargs):
+                return await session.run_sync(function, *args, **kwargs)
+
+            return self.app.task(coroutine if self._is_async else function, session=True, **options)
+
+        return register
+
+    def run(self, message):
+        task_id = self.queue.send(message).task_id
+        self.outcomes = run_claimable(self.queue, self.app)
+        assert self.engine.pool.checkedout() == 0
+        return self.queue.task(task_id)
+
+    def points(self):
+        with self.engine.connect() as connection:
+            return connection.scalars(sa.select(Point.order_id).order_by(Point.id)).all()
+
+
+@pytest.fixture
+def shop(open_queue, database_url, way):
+    shop = Shop(open_queue(principal="shop"), database_url, way)
+    yield shop
+    shop.engine.dispose()
+
+
+plain = pytest.mark.parametrize("way", ["main thread"], indirect=True)
+
+
+def test_4_26_changes_messages_result_and_reply_are_committed_together(shop, caplog):
+    @shop.task(claim=True)
+    def reward(session, claim, order_id: int):
+        session.add(point := Point(order_id=order_id))
+        shop.queue.on(session).send("mail", {"attempt": claim.attempt}, parent=claim)
+        log("rewarded")
+        report_cost(0.5)
+        return Finish(point.order_id, then=[Message("stock", {})])
+
+    task = shop.run(reward.using(key="7").message(7))
+    assert (task.state, task.result, task.cost_usd, shop.points()) == ("done", 7, 0.5, [7])
+    assert [child.queue for child in sent(shop.queue)[1:]] == ["mail", "stock"]
+    assert (len(shop.queue.replies(task.task_id)), shop.queue.logs(task.task_id).output) == (1, "rewarded\n")
+    assert ([outcome.kind for outcome in shop.outcomes], shop.failures, caplog.text) == (["done"], [], "")
+    assert shop.run(reward.using(key="7").message(8)).state == "done"  # The key is free again.
+
+
+@pytest.mark.parametrize(
+    ("error", "attempts"), [(KeyError(), 1), (Later(30), 0), (Retry(30), 1)], ids=["error", "Later", "Retry"]
+)
+def test_4_26_nothing_is_committed_after_an_exception(shop, error, attempts):
+    """The cost and the log are kept."""
+
+    @shop.task()
+    def reward(session):
+        session.add(Point(order_id=7))
+        shop.queue.on(session).send("mail", {})
+        session.flush()
+        progress("half")
+        report_cost(0.5)
+        raise error
+
+    task = shop.run(reward.message())
+    assert (task.state, task.attempts, task.cost_usd) == ("pending", attempts, 0.5)
+    assert (shop.points(), sent(shop.queue, "mail"), shop.queue.logs(task.task_id).progress) == ([], [], "half")
+
+
+def test_4_26_a_savepoint_before_the_first_write_commits_nothing(shop):
+    @shop.task()
+    def reward(session):
+        with session.begin_nested():
+            session.add(Point(order_id=7))
+        raise KeyError
+
+    assert (shop.run(reward.message()).state, shop.points()) == ("pending", [])
+
+
+@pytest.mark.parametrize("result", [object(), Finish(None, then=[Message("mail", {}, priority=99)])])
+def test_4_26_nothing_is_committed_if_the_result_is_refused(shop, result):
+    reward = shop.task(name="reward")(lambda session: session.add(Point(order_id=7)) or result)
+    assert (shop.run(reward.message()).state, shop.points()) == ("failed", [])
+
+
+def test_4_26_nothing_is_committed_after_a_cancel_but_once_after_its_retry(shop):
+    @shop.task(claim=True)
+    def reward(session, claim):
+        if claim.task_id == claim.idempotency_key:
+            shop.queue.cancel(claim.task_id)
+        session.add(Point(order_id=7))
+
+    task = shop.run(reward.message())
+    assert (task.state, shop.outcomes[0].kind, shop.points(), shop.failures) == ("cancelled", "lost", [], [])
+    shop.queue.retry(task.task_id)
+    run_claimable(shop.queue, shop.app)
+    assert shop.points() == [7]
+
+
+def test_4_26_nothing_is_committed_under_a_claim_from_before_a_restore(shop):
+    @shop.task(claim=True)
+    def reward(session, claim):
+        if claim.fence == 1:
+            shop.queue.restored()
+        session.add(Point(order_id=claim.fence))
+
+    task = shop.run(reward.message())
+    assert (task.state, shop.points()) == ("done", [task.fence])
+
+
+def test_4_26_a_lease_that_ends_during_the_transaction_is_resumed(shop, clock):
+    @shop.task()
+    def reward(session):
+        session.add(Point(order_id=7))
+        session.flush()
+        clock.advance(60)
+
+    task = shop.run(reward.message())
+    assert (task.state, task.attempts, shop.points()) == ("done", 1, [7])
+
+
+@pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
+def test_4_26_nothing_is_committed_after_a_timeout_that_the_function_ignores(shop, clock):
+    @shop.task(timeout_seconds=1, max_attempts=1)
+    def reward(session):
+        with suppress(Stopped):
+            clock.advance(2)
+            wait_for(should_stop)
+        session.add(Point(order_id=7))
+
+    assert (shop.run(reward.message()).reason, shop.points()) == ("timed out after 1 s", [])
+
+
+@plain
+def test_4_26_nothing_is_committed_after_a_stop(shop):
+    @shop.task()
+    def reward(session):
+        session.add(Point(order_id=7))
+        session.flush()
+        worker.stop()
+        threading.Event().wait(60)
+
+    task_id = shop.queue.send(reward.message()).task_id
+    (worker := Worker(shop.queue, shop.app, grace_seconds=0)).run()
+    assert (shop.queue.task(task_id).state, shop.queue.task(task_id).attempts, shop.points()) == ("pending", 0, [])
+
+
+@pytest.mark.parametrize(("is_stored", "state"), [(True, "done"), (False, "pending")])
+def test_4_26_after_a_lost_commit_the_row_decides(shop, monkeypatch, is_stored, state):
+    dialect = shop.used_engine.dialect
+    commit = dialect.do_commit
+
+    def lose(connection):
+        (commit if is_stored else dialect.do_rollback)(connection)
+        raise ConnectionResetError
+
+    @shop.task()
+    def reward(session):
+        session.add(Point(order_id=7))
+        monkeypatch.setattr(dialect, "do_commit", lose)
+
+    assert (shop.run(reward.message()).state, shop.outcomes[0].state) == (state, state)
+    assert (shop.points(), shop.failures) == (([7], []) if is_stored else ([], [("ConnectionResetError", False)]))
+
+
+@plain
+def test_4_26_a_commit_that_vanishes_does_not_end_the_task(shop, monkeypatch):
+    dialect = shop.engine.dialect
+
+    @shop.task()
+    def reward(session):
+        session.add(Point(order_id=7))
+        monkeypatch.setattr(dialect, "do_commit", dialect.do_rollback)
+
+    task = shop.run(reward.message())
+    assert (task.state, shop.outcomes[0].kind, shop.failures) == ("pending", "failed", [("Failed", False)])
+    assert "lost the commit" in task.last_error
+
+
+@only_postgresql
+def test_4_26_a_refused_commit_fails_the_attempt(shop):
+    with shop.engine.begin() as connection:
+        connection.exec_driver_sql("ALTER TABLE points ADD UNIQUE (order_id) DEFERRABLE INITIALLY DEFERRED")
+    twice = shop.task(name="twice", max_attempts=1)(lambda session: session.add_all(Point(order_id=7) for _ in "12"))
+    assert (shop.run(twice.message()).state, shop.points(), shop.failures) == ("failed", [], [("IntegrityError", True)])
+
+
+@pytest.mark.parametrize("hides_errors", [False, True])
+def test_4_26_a_function_must_not_commit(shop, hides_errors):
+    @shop.task()
+    def reward(session):
+        with suppress(*[Exception] * hides_errors):
+            session.add(Point(order_id=7))
+            session.commit()
+
+    task = shop.run(reward.message())
+    assert (task.state, task.attempts, shop.points()) == ("failed", 1, [])
+    assert "must not commit" in task.reason
+
+
+def test_4_26_a_function_may_still_call_finish(shop):
+    @shop.task(claim=True)
+    def reward(session, claim):
+        session.add(Point(order_id=7))
+        shop.queue.on(session).finish(claim, "its own")
+
+    assert (shop.run(reward.message()).result, shop.points()) == ("its own", [7])
+
+
+@plain
+def test_4_26_the_session_opens_after_the_approval_and_inside_around(shop):
+    events, new_session = [], shop.app.session
+
+    @shop.app.around
+    @contextmanager
+    def around():
+        events.append("enter")
+        yield
+        events.append(shop.points())
+
+    shop.app.session = lambda: events.append("session") or new_session()
+
+    @shop.app.task(claim=True, session=True, approval="boss")
+    def reward(claim, session):
+        session.add(Point(order_id=claim.attempt))
+
+    task = run_request(shop.queue, shop.app, shop.queue.send(reward.message()).task_id, answers={"boss": "yes"})
+    assert (task.state, events) == ("done", ["enter", "session", [1]])
+
+
+@plain
+def test_4_26_with_flask_sqlalchemy(shop):
+    db, site = SQLAlchemy(), Flask(__name__)
+    site.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
+    db.init_app(site)
+    shop.app.session = db.session
+    shop.app.around(site.app_context)
+    reward = shop.task(name="reward")(lambda session: db.session.add(Point(order_id=7)))
+    assert (shop.run(reward.message()).state, shop.points()) == ("done", [7])
+    with site.app_context():
+        db.engine.dispose()
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_4_26_with_redirect(is_rolled_back):
+    engine, queue = sa.create_engine("sqlite://"), Queue.open("sqlite://", principal="shop", lazy=True)
+    Base.metadata.create_all(engine)
+    with engine.connect() as connection:
+        bind = connection if is_rolled_back and connection.begin() else engine
+        app = App(session=sessionmaker(bind, join_transaction_mode="create_savepoint"))
+        reward = app.task(lambda session, n: session.add(Point(order_id=7)) or 1 / n, name="reward", session=True)
+        with redirect(queue, bind):
+            queue.send_all([reward.message(0), reward.message(1)])
+            assert [outcome.state for outcome in run_claimable(queue, app)] == ["pending", "done"]
+        assert connection.scalars(sa.select(Point.order_id)).all() == [7]
+    engine.dispose()
+
+
+@plain
+@pytest.mark.parametrize(
+    ("mistake", "sentence"),
+    [
+        ("other", "another database"),
+        ("autocommit", "AUTOCOMMIT"),
+        ("unbound", "no default engine"),
+        ("async", "async_"),
+    ],
+)
+def test_4_26_a_session_that_cannot_be_used_costs_no_attempt(shop, new_migrated, mistake, sentence):
+    async def coroutine(session): ...
+
+    other = sa.create_engine(new_migrated().replace("postgresql://", "postgresql+psycopg://"), poolclass=sa.NullPool)
+    binds = {"other": other, "autocommit": shop.engine.execution_options(isolation_level="AUTOCOMMIT"), "unbound": None}
+    function = coroutine if mistake == "async" else lambda session: session.add(Point(order_id=7))
+    reward = shop.app.task(function, name="reward", session=sessionmaker(binds.get(mistake, shop.engine)))
+    task_id = shop.queue.send(reward.message()).task_id
+    with pytest.raises(Misconfigured, match=f"The session of reward cannot be used.*{sentence}"):
+        run_claimable(shop.queue, shop.app)
+    assert (shop.queue.task(task_id).state, shop.queue.task(task_id).attempts, shop.points()) == ("pending", 0, [])
+
+
+@only_sqlite
+def test_4_26_other_mistakes_are_refused_at_the_start(queue, remote):  # noqa: F811
+    app = App()
+    with pytest.raises(Misconfigured, match="steps runs many times"):
+        app.task(session=True, steps=True)
+    with pytest.raises(Misconfigured, match="Pass your sessionmaker"):
+        App(session=Session())
+    app.task(lambda session: None, name="reward", session=True)
+    with pytest.raises(Misconfigured, match=r"reward has session=True.*App\(session=Session\)"):
+        Worker(queue, app)
+    app.session = sessionmaker()
+    with pytest.raises(Misconfigured, match="a worker with a token"):
+        Worker(remote, app)
+
+
+@pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
+def test_4_25_a_transaction_that_is_left_open_is_named(shop, caplog):
+    """What a failed attempt has written neither blocks the worker, nor is committed by the next task."""
+    session = scoped_session(shop.app.session)
+
+    @shop.app.task(max_attempts=1)
+    def book(order_id):
+        session.add(Point(order_id=order_id))
+        session.flush()
+        if order_id < 3:
+            raise KeyError
+        session.commit()
+
+    assert [shop.run(book.message(order_id)).state for order_id in (1, 3)] == ["failed", "done"]
+    assert shop.points() == [3]
+    assert caplog.text.count("The function 'book' has left a transaction of its session open") == 1
+    assert "session=True" in caplog.text
+
+
+def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
+    @way.task()
+    def book():
+        with Session(shop.engine) as session:
+            session.add(point := Point(order_id=7))
+            session.commit()
+            return point.id
+
+    assert (shop.run(book.message()).result, caplog.text) == (1, "")
