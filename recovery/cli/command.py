@@ -22,7 +22,27 @@ from recovery.model.suggestions import suggesting
 FILTER: Final = "wanted"
 
 
-class SchemaCommand(TyperCommand):
+class Command(TyperCommand):
+    """A command that reads the same with every release of Typer and Click that an application may have."""
+
+    def __init__(self, *arguments: Any, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        for parameter in self.params:
+            if parameter.envvar is None:  # Click 8.2 would name the variable None in errors.
+                parameter.show_envvar = False  # type: ignore[attr-defined]
+
+    def get_help(self, ctx: Any) -> str:
+        return super().get_help(ctx).replace("\\[", "[")  # Old Typer escapes for Rich, even if Rich does not print.
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        rest = super().parse_args(ctx, args)
+        for parameter in self.params:  # Click 8.3 takes the None of old Typer for a value.
+            if parameter.required and ctx.params.get(parameter.name) is None and not ctx.resilient_parsing:
+                ctx.fail(f"Missing {parameter.param_type_name} {parameter.opts[0]!r}.")
+        return rest
+
+
+class SchemaCommand(Command):
     """A command that has `--schema` if it has `--table-prefix`, and an option for each criterion if it has a filter.
 
     `--schema` sets RECOVERY_SCHEMA, and so reaches every queue that the command or one of its processes opens.
@@ -91,7 +111,7 @@ class Options(ABC):
             yield
 
 
-class OptionsCommand(TyperCommand):
+class OptionsCommand(Command):
     """A command that is declared by a class of Options, in place of a function."""
 
     def invoke(self, ctx: Any) -> Any:

@@ -191,3 +191,8 @@ def age(text: str) -> float:
     if seconds is None:
         raise typer.BadParameter("Write a time like 30s, 5m, 2h, 1d or 1w.")
     return seconds
+
+
+def seconds_or_age(text: str) -> float:
+    """The same, but a number without a unit is seconds."""
+    return age(f"{text}s" if text[-1:].isdigit() else text)

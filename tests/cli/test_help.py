@@ -20,3 +20,11 @@ def test_the_help_has_groups_and_fits_80_columns(command):
     lines = [line for line in text.splitlines() if line.startswith("  ")]
     assert len(lines) > 25
     assert [line for line in lines if len(line) > 80 or not re.search(r"\w\.$", line)] == []
+
+
+@on_sqlite
+def test_help_and_errors_read_the_same_with_an_old_typer(command):
+    """tests/proof/test_versions.py runs this with such releases."""
+    assert "  [default: default]" in command.run("send", "--help").out
+    assert "Invalid value for '--slots': " in command.run("work", "--slots", "x").err
+    assert "Missing option '--as'." in command.run("schedule", "add", "tidy", "--cron", "@daily").err

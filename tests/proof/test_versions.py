@@ -37,6 +37,11 @@ COMBINATIONS = {
         [name for extra in ("async", "http", "metrics", "otel", "pydantic") for name in EXTRAS[extra]],
         (*ASYNC_ENGINES, *OTHER_EXTRAS),
     ),
+    # An application may hold Typer back, but not Click.
+    **{
+        f"typer-0.16-{click}": ("3.11", "14", "postgres", ["typer==0.16.0", click], ("tests/cli/test_help.py",))
+        for click in ("click==8.2.1", "click")
+    },
     "newest": (
         "3.14",
         "18",

@@ -24,10 +24,10 @@ from recovery.cli.options import (
     Url,
     UrlOrService,
     Why,
-    age,
     explained,
     message_name,
     opened,
+    seconds_or_age,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, wrapped
@@ -82,7 +82,7 @@ def retry(
         raise typer.BadParameter("Name one task, or choose tasks with --state.")
     options: dict[str, Any] = {"from_start": from_start, "expires_in": None, "budget_usd": budget_usd}
     if expires_in is not None:
-        options["expires_in"] = age(f"{expires_in}s" if expires_in[-1:].isdigit() else expires_in)
+        options["expires_in"] = seconds_or_age(expires_in)
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
             story = explained(queue, task_id)

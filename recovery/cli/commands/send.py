@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import secrets
 import sys
 from collections.abc import Iterator, Sequence
@@ -26,8 +27,18 @@ from recovery import (
 from recovery.cli.commands.wait import answered
 from recovery.cli.input.files import STANDARD_INPUT, has_unread_input, open_input, position, read_text, text_chunks
 from recovery.cli.input.limits import AttemptsMax, chosen
-from recovery.cli.input.reader import SUFFIXES, Entry, MessageReader, is_message_file
-from recovery.cli.options import ID_CHARACTERS, AsJson, BudgetUsd, TablePrefix, Title, UrlOrService, explained, opened
+from recovery.cli.input.reader import SUFFIXES, Entry, MessageReader, is_message_file, iso_time
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    BudgetUsd,
+    TablePrefix,
+    Title,
+    UrlOrService,
+    explained,
+    opened,
+    seconds_or_age,
+)
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, print_error
 from recovery.model.encoding.parsing import parsed_json
@@ -63,6 +74,29 @@ Continued = Annotated[
 Key = Annotated[str | None, typer.Option("--key", metavar="KEY", help=OPTIONS["key"].description)]
 IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="skip|replace", help=OPTIONS["if_open"].description)]
 Attempts = Annotated[int | None, typer.Option(metavar="NUMBER", help="How often each task is tried.  [default: 3]")]
+Priority = Annotated[
+    int | None, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher ones come first.  [default: 0]")
+]
+Delay = Annotated[
+    float | None,
+    typer.Option(metavar="TIME", parser=seconds_or_age, help="Run it after so many seconds, or a time like 10m."),
+]
+RunAt = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DATE", help="Instead, run it at a time like 2030-01-05T08:00Z, or in seconds since the epoch."
+    ),
+]
+ExpiresIn = Annotated[
+    float | None,
+    typer.Option(
+        metavar="TIME", parser=seconds_or_age, help="It expires this long after it can run, like 12h.  [default: 7d]"
+    ),
+]
+Deadline = Annotated[str | None, typer.Option(metavar="DATE", help="Instead, it expires at this time.")]
+ReplyTo = Annotated[str | None, typer.Option(metavar="NAME", help="Who gets the reply.  [default: the sender]")]
+NoReply = Annotated[bool, typer.Option("--no-reply", help="Make no reply. --wait still prints the result.")]
+Traceparent = Annotated[str | None, typer.Option(metavar="SPAN", help=OPTIONS["traceparent"].description)]
 
 
 def send(
@@ -74,11 +108,19 @@ def send(
     message_id: MessageId = None,
     title: Title = None,
     continued: Continued = None,
+    priority: Priority = None,
+    delay: Delay = None,
+    run_at: RunAt = None,
+    expires_in: ExpiresIn = None,
+    deadline: Deadline = None,
     key: Key = None,
     if_open: IfOpen = None,
     budget_usd: BudgetUsd = None,
     max_attempts: Attempts = None,
     attempts_max: AttemptsMax = None,
+    reply_to: ReplyTo = None,
+    no_reply: NoReply = False,
+    traceparent: Traceparent = None,
     text_option: Text = None,
     file_option: File = None,
     payload: Payload = None,
@@ -94,19 +136,28 @@ def send(
 
     A FILE by itself has JSON Lines, indented objects or a JSON list. A message looks like {"message_id": "m-1",
     "payload": {"n": 1}}. It may also have queue (or to), priority, delay, run_at, expires_in, deadline, max_attempts,
-    key, if_open, budget_usd, title, reply_to and hops. The first one that is refused ends the command, and those
-    before it are stored. You can send the whole file again: a message with a message_id is not stored twice.
+    key, if_open, budget_usd, title, reply_to, traceparent and hops; what it leaves out comes from the options. The
+    first one that is refused ends the command, and those before it are stored. You can send the whole file again: a
+    message with a message_id is not stored twice.
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")
+    for flags, values in {
+        "--delay or --run-at": (delay, run_at),
+        "--expires-in or --deadline": (expires_in, deadline),
+        "--reply-to or --no-reply": (reply_to, no_reply or None),
+    }.items():
+        if None not in values:
+            raise typer.BadParameter(f"Give {flags}, not both.")
+    options = chosen(priority=priority, max_attempts=max_attempts, budget_usd=budget_usd, key=key, if_open=if_open)
+    options |= chosen(delay=delay, run_at=moment(run_at, "--run-at"), title=title, traceparent=traceparent)
+    options |= chosen(expires_in=expires_in, deadline=moment(deadline, "--deadline"))
+    options |= {"reply_to": None} if no_reply else chosen(reply_to=reply_to)
     source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
     own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     with opened(Queue, url, table_prefix, **own, **chosen(attempts_max=attempts_max)) as queue:
-        sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait)
-        sending.options |= {"key": key, "if_open": if_open, "budget_usd": budget_usd, "title": title}
-        if max_attempts is not None:
-            sending.options["max_attempts"] = max_attempts
+        sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait, options=options)
         if continued is not None:
             sending.continue_task(continued, source)
         elif source.file is None:
@@ -116,6 +167,20 @@ def send(
         source.warn_of_unused()
         codes = [answered(queue, task_id, WEEK_SECONDS, as_json=as_json) for task_id in sending.awaited]
     raise typer.Exit(max(codes, default=0))
+
+
+def moment(text: str | None, flag: str) -> float | None:
+    """Return the seconds since the epoch that an option names, if it was given."""
+    if text is None:
+        return None
+    if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is a duration or a year.
+        return float(text)
+    try:
+        return iso_time(text, flag).timestamp()
+    except InvalidEnvelope as error:
+        raise typer.BadParameter(
+            f"Write {flag} with its offset, like 2030-01-05T08:00Z or 2030-01-05T09:00+01:00, or as Unix time."
+        ) from error
 
 
 @dataclass
@@ -227,7 +292,7 @@ class Sending:
         """Store a text as the continuation of a task."""
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
-        if any(value is not None for name, value in self.options.items() if name != "title"):
+        if self.options.keys() - {"title"}:
             raise typer.BadParameter("A continuation has the key and other options of its task. Leave them out.")
         task = explained(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):
@@ -235,7 +300,7 @@ class Sending:
         message_id = secrets.token_hex(12) if source.message_id is None else source.message_id
         try:
             ack = self.queue.continue_task(
-                task.task_id, source.payload(), message_id=message_id, title=self.options["title"]
+                task.task_id, source.payload(), message_id=message_id, title=self.options.get("title")
             )
         except (*REFUSALS, WrongState) as error:
             print_error(error)

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 from recovery import Envelope, InvalidEnvelope
 from recovery.cli.input.files import open_input, text_chunks
 from recovery.model.encoding.parsing import passed_limit
+from recovery.model.options import replacing_alternatives
 from recovery.model.validation import JSON_BYTES_MAX
 
 CHARACTERS_MAX: Final = 8 * JSON_BYTES_MAX
@@ -146,14 +147,14 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
         raise InvalidEnvelope(f"It has an unknown field, {name!r}. {remedy}")
     if "payload" not in message:
         raise InvalidEnvelope(f"payload is missing. A message looks like {EXAMPLE}.")
-    values = defaults | message
+    values = defaults | replacing_alternatives(message)
     if "to" in values:
         values["queue"] = values.pop("to")
         if message.get("queue", values["queue"]) != values["queue"]:
             raise InvalidEnvelope("to and queue name different queues. Give one of them.")
     for name in ("deadline", "run_at"):
         if isinstance(values.get(name), str):
-            values[name] = _iso_time(values[name], name)
+            values[name] = iso_time(values[name], name)
     for name, value in message.items():
         if type(value) is float and value.is_integer() and name in values:  # A table's export writes 3 as 3.0.
             values[name] = int(value)
@@ -162,7 +163,8 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
     return Envelope(**values)
 
 
-def _iso_time(text: str, field: str) -> datetime:
+def iso_time(text: str, field: str) -> datetime:
+    """Return a time in ISO 8601 with an offset. Raises InvalidEnvelope."""
     example = '"2030-01-05T08:00:00+01:00"'
     try:
         time = datetime.fromisoformat(text.strip().upper())

@@ -1,9 +1,10 @@
+import dataclasses
 import json
 import signal
 
 import pytest
 
-from recovery import Queue
+from recovery import Message, Queue
 from tests.plugins.commands import line, on_sqlite, wait_for
 
 SECRET = "c4n4ry"
@@ -95,3 +96,65 @@ def test_max_attempts_is_for_a_text_and_the_default_of_a_file(command):
     assert "from 1 to 10" in command.run(*send, 0, "Pay.").err
     with Queue.open(command.url) as queue:
         assert [task.max_attempts for task in queue.tasks(newest=False)] == [1, 2, 5]
+
+
+FLAGS = {
+    "to": ("--to", "mail", "mail"),
+    "payload": ("--payload", '{"n": 1}', {"n": 1}),
+    "message_id": ("--id", "m", "m"),
+    "priority": ("--priority", "5", 5),
+    "max_attempts": ("--max-attempts", "7", 7),
+    "delay": ("--delay", "10m", 600),
+    "expires_in": ("--expires-in", "90", 90),
+    "run_at": ("--run-at", "2100-01-01T01:00+01:00", 4_102_444_800),
+    "deadline": ("--deadline", "4102448400", 4_102_448_400),
+    "reply_to": ("--reply-to", "ann", "ann"),
+    "key": ("--key", "k", "k"),
+    "if_open": ("--if-open", "skip", "skip"),
+    "budget_usd": ("--budget-usd", "2.5", 2.5),
+    "title": ("--title", "A title", "A title"),
+    "traceparent": ("--traceparent", f"00-{'a' * 32}-{'b' * 16}-01", f"00-{'a' * 32}-{'b' * 16}-01"),
+}
+
+
+@pytest.mark.parametrize("left_out", [("delay", "expires_in"), ("run_at", "deadline")])
+def test_each_option_of_a_message_has_a_flag(command, database_url, left_out):
+    """The same message from Python is a duplicate."""
+    assert FLAGS.keys() == {member.name for member in dataclasses.fields(Message)}
+    flags = {name: flag for name, flag in FLAGS.items() if name not in left_out}
+    ran = command.run("send", "--as", "me", *(word for flag in flags.values() for word in flag[:2]))
+    assert (ran.code, ran.err) == (0, "")
+    with Queue.open(database_url, principal="me") as queue:
+        ack = queue.send(Message(**{name: value for name, (_, _, value) in flags.items()}))
+        assert (ack.duplicate, queue.task(ack.task_id).title) == (True, "A title")
+        assert queue.task(ack.task_id).traceparent == FLAGS["traceparent"][2]
+
+
+@on_sqlite
+def test_flags_are_the_defaults_of_a_file(command, database_url):
+    """A message's own time also replaces a duration."""
+    lines = [{"message_id": "a", "payload": {}}, {"message_id": "b", "payload": {}, "priority": 1, "run_at": 4e9}]
+    flags = ("--priority", "5", "--delay", "1h", "--no-reply")
+    assert command.run("send", "--as", "me", *flags, stdin="\n".join(map(json.dumps, lines))).code == 0
+    expected = [{"priority": 5, "delay": 3600}, {"priority": 1, "run_at": 4e9}]
+    with Queue.open(database_url, principal="me") as queue:
+        for name, options in zip("ab", expected, strict=True):
+            assert queue.send("default", {}, message_id=name, reply_to=None, **options).duplicate
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        (("--delay", "soon"), "like 30s"),
+        (("--run-at", "2100-01-01T08:00"), "--run-at with its offset"),
+        (("--deadline", "600"), "--deadline with its offset"),
+        (("--delay", "0", "--run-at", "2100-01-01T08:00Z"), "--delay or --run-at, not both"),
+        (("--reply-to", "ann", "--no-reply"), "not both"),
+        (("--priority", "10"), "from 0 to 9"),
+        (("--no-reply", "--continue", "m"), "Leave them out"),
+    ],
+)
+def test_a_wrong_flag_sends_nothing(command, flags, text):
+    ran = command.run("send", "--as", "me", "--text", "hello", *flags)
+    assert (ran.code, text in " ".join(ran.err.split()), command.counts().received) == (2, True, 0)
