@@ -22,7 +22,7 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 
 from recovery import App, InvalidEnvelope, Message, Misconfigured
 from recovery.handlers import Finish
@@ -384,3 +384,18 @@ def test_4_19_a_required_argument_of_a_decorator_is_explained():
     wrapper = with_session(unannotated)
     wrapper.__signature__ = inspect.signature(lambda order_id: None)
     assert App().task(wrapper).message(7).payload["order_id"] == 7
+
+
+@only_sqlite
+def test_5_11_a_function_with_a_session_returns_its_new_row(queue, engine, invoice_class):
+    app = App(session=sessionmaker(engine))
+    invoice_class.__table__.create(engine)
+
+    @app.task(session=True)
+    def bill(session, total: int):
+        session.add(invoice := invoice_class(total=total))
+        return invoice, DAY
+
+    queue.send(bill.message(90))
+    run_claimable(queue, app)
+    assert sent(queue)[0].result == [{"id": 1, "total": 90}, "2030-01-02"]
