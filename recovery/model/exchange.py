@@ -60,6 +60,8 @@ class Update:
     log: Log | None = None
     """What this attempt has reported. Its `end` counts from the start of the attempt."""
     declined: Declined | None = None
+    may_be_done: bool = False
+    """Whether the handler has called `finish` itself. This only saves trying a short path, so no service is told."""
     max_attempts: int | None = None
     """With a renewal: that of the task function, for a task whose sender gave none."""
 

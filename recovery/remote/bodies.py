@@ -47,7 +47,7 @@ def update_body(update: Update) -> dict[str, Any]:
     body = {
         field.name: getattr(update, field.name)
         for field in fields(Update)
-        if getattr(update, field.name) != field.default
+        if getattr(update, field.name) != field.default and field.name != "may_be_done"
     }
     if update.step is not None:
         body["step"] = _step_body(update.step)

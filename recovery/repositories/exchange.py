@@ -72,7 +72,7 @@ class ExchangeRepository(Repository):
             place: End(update.claim, update.result, exchange.numbers.get(update.claim.task_id))
             for place, update in enumerate(exchange.updates)
             if update.action is Action.FINISH and not (update.then or update.notes) and update.log is None
-            if may_end(update.claim)
+            if not update.may_be_done and may_end(update.claim)
         }
         return ends if ends and are_different(update.claim for update in exchange.updates) else {}
 

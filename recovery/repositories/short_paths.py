@@ -6,7 +6,6 @@ may be stricter than that rule, and never weaker. Only the statement of `send` c
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -27,10 +26,10 @@ from recovery.storage.backends.compiled import built_once
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW
 from recovery.storage.schema import Tables
+from recovery.storage.transactions import NeedsLongPath
 
 FENCE_MAX: Final = 2**63 - 1
 ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
-_encode: Final = json.JSONEncoder(check_circular=False, separators=(",", ":")).encode
 
 
 class End(NamedTuple):
@@ -95,13 +94,16 @@ class ShortPaths(Repository):
     def finish(self, ends: Sequence[End]) -> Collection[str]:
         """End the usual ones of different tasks as done, and return their ids. Locked ones are left."""
         by_number = all(end.number is not None for end in ends)
-        statement, values = _finish(self.tables, by_number=by_number), {"now": self.host_time(), "ends": _as_json(ends)}
+        statement, values = (
+            _finish(self.tables, by_number=by_number),
+            {"now": self.host_time(), "ends": _as_lines(ends)},
+        )
         ((places, written),) = self.backend.execute(self.connection, statement, values).rows
         if not places:
             return ()
         check_count(written, 2 * len(places))
         self.unit.announce(topics.OUTBOX)
-        return {ends[place].claim.task_id for place in places}
+        return {ends[place - 1].claim.task_id for place in places}
 
     def claim(
         self, owner: str, ends: Sequence[End], search: Mapping[str, Any], *, is_one: bool, has_bookmark: bool
@@ -111,7 +113,7 @@ class ShortPaths(Repository):
         Before that, end all of `ends`, which have their numbers, or raise NotAllEnded.
         """
         statement = claim_statement(self.tables, is_one=is_one, has_bookmark=has_bookmark, has_ends=bool(ends))
-        ending = {"ends": _as_json(ends), "count": len(ends)} if ends else {}
+        ending = {"ends": _as_lines(ends), "count": len(ends)} if ends else {}
         rows = self.fetch(ClaimedRow, statement, **search, **ending, by=owner, seconds=self.settings.lease_seconds)
         if not rows:
             raise NotAllEnded
@@ -122,13 +124,12 @@ class ShortPaths(Repository):
         return rows
 
 
-def _as_json(ends: Sequence[End]) -> str:
-    return _encode(
-        [
-            {"place": place, "id": it.task_id, "owner": it.owner, "fence": it.fence, "result": result, "number": number}
-            for place, (it, result, number) in enumerate(ends)
-        ]
-    )
+def _as_lines(ends: Sequence[End]) -> str:
+    """Return the parameter `:ends`. JSON would cost a worker of 500 slots a tenth of its time."""
+    text = "\n".join([f"{number}\t{it.task_id}\t{it.owner}\t{it.fence}\t{result}" for it, result, number in ends])
+    if text.count("\n") + text.count("\t") != 5 * len(ends) - 1:  # Neither text keys nor canonical JSON have these.
+        raise NeedsLongPath
+    return text
 
 
 def _text(word: str) -> sa.ColumnElement[str]:
@@ -169,27 +170,28 @@ def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str])
 def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
     """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
     inbox, task = tables.inbox, tables.tasks.alias("e")
-    numbers = {"place": sa.Integer, "fence": sa.BigInteger, "number": sa.BigInteger}
-    types: dict[str, Any] = numbers | dict.fromkeys(("id", "owner", "result"), sa.Text)
-    items = sa.func.json_to_recordset(sa.cast(sa.bindparam("ends", type_=sa.Text), sa.JSON))
-    end = items.table_valued(*map(sa.column, types, types.values()), name="given").render_derived(with_types=True)
+    lines = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
+    given = lines.table_valued("line", with_ordinality="place", name="given").render_derived()
+    number, task_id, owner, fence, result = (
+        sa.func.split_part(given.c.line, sa.literal_column("chr(9)"), sa.literal_column(str(at))) for at in range(1, 6)
+    )
     if by_number:  # After a restore, another task may have that number.
-        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == end.c.number).correlate(end).scalar_subquery()
-        is_its: Any = (task.c.number == end.c.number) & (task_id == end.c.id)
+        stored_id = sa.select(inbox.c.task_id).where(inbox.c.number == task.c.number).correlate(task).scalar_subquery()
+        is_its: Any = (task.c.number == sa.cast(number, sa.BigInteger)) & (stored_id == task_id)
     else:
-        number = sa.select(inbox.c.number).where(inbox.c.task_id == end.c.id).correlate(end).scalar_subquery()
-        is_its = task.c.number == number
+        stored = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).correlate(given).scalar_subquery()
+        is_its = task.c.number == stored
     valid = sa.select(task.c.number, task.c.reply_to).where(
         is_its,
-        task.c.owner == end.c.owner,
-        task.c.fence == end.c.fence,
+        task.c.owner == owner,
+        task.c.fence == sa.cast(fence, sa.BigInteger),
         task.c.lease_until > _ended_at(),  # Only a running task has a lease.
         task.c.deadline > _ended_at(),
         task.c.key.is_(None),
         task.c.caller.is_(None),
     )
     locked = valid.with_for_update(key_share=True, skip_locked=True).lateral("valid")
-    ends = sa.select(end.c.place, end.c.result, locked).join_from(end, locked, sa.true())
+    ends = sa.select(given.c.place, result.label("result"), locked).join_from(given, locked, sa.true())
     return ends.cte("ends").prefix_with("MATERIALIZED")
 
 

@@ -12,11 +12,13 @@ import sqlalchemy as sa
 
 from benchmarks.harness.databases import Tables
 from benchmarks.torture.proxy import relaying
-from recovery import Fenced, Message, Queue, StatementFailed
+from recovery import App, Fenced, Message, Queue, StatementFailed
 from recovery.model.exchange import LOCKED, Action, Demand, Exchange, Update
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
+from recovery.testing import run_claimable
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import LEASE_SECONDS
+from tests.plugins.steps import started
 from tests.upgrade.samples import run_script
 
 WARM_UP = 8
@@ -165,6 +167,35 @@ def test_9_17_an_exchange_checks_each_claim(queue, clock, change):
     (updated,) = exchange(queue, replace(answer, claims=[forged], numbers=numbers)).updated
     expected = {"lease": ("done", 2), "number": ("done", 1)}.get(change, ("lost", forged.fence))
     assert (updated.state, updated.fence, queue.task(other.task_id).ended_at) == (*expected, None)
+
+
+@only_postgresql
+@pytest.mark.parametrize("slots", [1, 3])
+@pytest.mark.parametrize("finishes_itself", [False, True])
+def test_9_17_a_worker_tries_the_short_path_unless_its_handler_has_finished(queue, engine, slots, finishes_itself):
+    app = App()
+
+    @app.handler("default", slots=slots)
+    def handle(_payload, claim):
+        if finishes_itself:
+            with engine.begin() as connection:
+                queue.on(connection).finish(claim, 1)
+
+    queue.send_all([Message("default", {}) for _ in range(6)])
+    with statements(queue) as sent:
+        assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"] * 6
+    ends = {"claimed AS" in statement for statement in sent if "INSERT INTO outbox" in statement}
+    assert ends == (set() if finishes_itself else {True})
+
+
+@only_postgresql
+def test_9_17_the_row_says_whether_a_task_has_a_key_or_a_caller(queue):
+    """A claim that was put together from its id, owner and fence says neither."""
+    _, waiting = queue.send_all([Message("default", {}, key="k") for _ in range(2)])
+    caller = started(queue, lambda _, task: task.call("default", {}))
+    for claim in queue.claim_batch("w", 2):
+        queue.finish(replace(claim, key=None, message_id=""), 1)
+    assert [queue.task(task_id).state for task_id in (waiting.task_id, caller)] == ["pending", "pending"]
 
 
 @only_postgresql

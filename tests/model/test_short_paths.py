@@ -64,7 +64,8 @@ class History:
         self.sent += 1
         now = self.clock.now
         options = {"deadline": None, "queue": self.random.choice("aab")}
-        options |= self.sometimes(priority=[3, 9], key="kl", max_attempts=[1, 2], reply_to=[None, "other"], hops=[3, 4])
+        options["key"] = self.random.choice([None, None, None, None, "k", "l"])
+        options |= self.sometimes(priority=[3, 9], max_attempts=[1, 2], reply_to=[None, "other"], hops=[3, 4])
         options |= self.sometimes(budget_usd=[1.0], title=["a title"], payload=[{"n": "ü\x00"}])
         options |= self.random.choice([self.sometimes(delay=[0.1, 5]), self.sometimes(run_at=[now - 5, now + 5])])
         options |= self.random.choice([self.sometimes(expires_in=[5]), self.sometimes(deadline=[now, now + 5])])
@@ -106,8 +107,9 @@ class History:
         claims = list({claim.task_id: claim for claim in self.take(5) if claim.fence < 2**70}.values())
         actions = self.random.choices([Action.FINISH, Action.FAIL, Action.RENEW], [10, 1, 1], k=len(claims))
         unusual = {"log": [Log("half")], "notes": [[StepNote(1, Note.NOT_REACHED)]], "isolate": [True]}
+        unusual["result"] = ['"ü\\t\\n"']
         updates = [
-            Update(claim, action, f'"{place}"', **self.sometimes(**unusual))
+            Update(claim, action, **{"result": f'"{place}"', **self.sometimes(**unusual)})
             for place, (claim, action) in enumerate(zip(claims, actions, strict=True))
         ]
         demands = [Demand(queues, self.random.randint(1, 4)) for queues in QUEUES]

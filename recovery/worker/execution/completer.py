@@ -82,7 +82,7 @@ class Completer:
                 continue
             # A lost claim can stand beside a new one on the same task.
             if attempt not in self.being_stored and attempt.claim.task_id not in task_ids:
-                ending.update.claim = attempt.claim
+                ending.update.claim, ending.update.may_be_done = attempt.claim, attempt.has_own_finish
                 characters += len(ending.update.result)
                 if attempt.log is not None:
                     ending.update.log = attempt.news_in(attempt.log)
