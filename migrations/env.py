@@ -41,7 +41,10 @@ def run_online(connection: sa.Connection) -> None:
 
 if context.is_offline_mode():
     context.configure(dialect_name=url.get_backend_name(), literal_binds=True, **revisions.options(tables))
-    with context.begin_transaction(), exclusively(context.execute, url.get_backend_name(), tables.schema):
+    with (
+        context.begin_transaction(),
+        exclusively(context.execute, url.get_backend_name(), tables.schema, tables.version.name),
+    ):
         run(None)
 else:
     upgrade(url, tables, run_online)

@@ -26,6 +26,9 @@ class TaskLogFilter(logging.Filter):
     Add it to a handler of `logging`. Outside a task, the four are None. A record keeps the values that it has already.
     """
 
+    def __init__(self) -> None:
+        super().__init__()
+
     def filter(self, record: logging.LogRecord) -> bool:
         """Add the fields, and let every record pass."""
         for name, value in task_fields(current_claim()).items():

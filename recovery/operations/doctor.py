@@ -17,6 +17,7 @@ from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
 from recovery.repositories import CallerRepository, Unit
 from recovery.repositories.tasks.queries import UNREADABLE, decoded
+from recovery.storage.backends.postgresql.migrations import SPLIT, repair_of_split
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.clock import NOW
 from recovery.storage.database import missing_columns
@@ -42,7 +43,12 @@ class Finding:
 
 def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     """Yield all findings. Nothing is changed."""
-    if missing := missing_columns(connection, settings.tables):
+    missing = missing_columns(connection, settings.tables)
+    if repair := repair_of_split(connection, settings.tables):
+        yield Finding("error" if missing else "warning", SPLIT, repair)
+        if missing:
+            return
+    if missing:
         for name in missing:
             yield Finding("error", f"The column {name} is missing.", "recovery restore, with a backup")
         return  # Other questions could not be answered.

@@ -18,7 +18,13 @@ import sqlalchemy as sa
 from recovery.errors import Busy, Misconfigured, RecoveryError, SchemaMismatch, StatementFailed
 from recovery.storage import backends
 from recovery.storage.backends.base import is_autocommit
-from recovery.storage.backends.postgresql.migrations import WAIT_SECONDS, WOULD_DEADLOCK, exclusively
+from recovery.storage.backends.postgresql.migrations import (
+    SPLIT,
+    WAIT_SECONDS,
+    WOULD_DEADLOCK,
+    exclusively,
+    repair_of_split,
+)
 from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings, data_folder, make_data_folder, url_or_default
@@ -27,6 +33,7 @@ from recovery.storage.transactions import Transactions
 log = logging.getLogger("recovery")
 
 DEPENDENT_OBJECTS: Final = "2BP01"
+UNDEFINED_TABLE: Final = "42P01"
 NAME_TAKEN: Final = (
     "The database already has a table or index with a name that recovery needs. Choose a table_prefix or, on "
     "PostgreSQL, a schema. Nothing was changed."
@@ -171,7 +178,10 @@ def _up_to(target: str, tables: Tables, report: Callable[[str], object]) -> Run:
 
 
 def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
-    with exclusively(connection.exec_driver_sql, connection.dialect.name, tables.schema):
+    with (
+        exclusively(connection.exec_driver_sql, connection.dialect.name, tables.schema, tables.version.name),
+        _naming_a_split(connection, tables),
+    ):
         run(connection)
         revision = stored_revision(connection, tables) or ""
         if revision >= VERSION:  # An upgrade to a named revision may stop before.
@@ -179,6 +189,18 @@ def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
             if missing := missing_columns(connection, tables):
                 raise SchemaMismatch(f"The tables lack {missing[0]}, and cannot be upgraded. Restore a backup.")
     return revision
+
+
+@contextmanager
+def _naming_a_split(connection: sa.Connection, tables: Tables) -> Iterator[None]:
+    """If a missing table is in another schema, say how to move it. No query works after an error, so look first."""
+    repair = repair_of_split(connection, tables)
+    try:
+        yield
+    except (SchemaMismatch, sa.exc.DBAPIError) as error:
+        if repair is None or not (isinstance(error, SchemaMismatch) or backends.sqlstate(error) == UNDEFINED_TABLE):
+            raise
+        raise SchemaMismatch(f"{SPLIT} Nothing was changed. Run this, then migrate again: {repair}") from error
 
 
 def _check_form(target: object, start: object) -> None:

@@ -241,3 +241,29 @@ def test_9_13_one_line_in_the_log(empty_url, tmp_path, caplog):
     engine.dispose()
     lines = [line for line in caplog.messages if line.startswith("Running") or "recovery" in line]
     assert [line.split()[0] for line in lines] == ["Running", "Bringing", "Running"]
+
+
+@pytest.mark.parametrize("second", [{"table_prefix": "mail_"}, {"schema": "mail"}], ids=["prefix", "schema"])
+def test_9_13_each_queue_needs_a_call_of_its_own(empty_url, tmp_path, backend, second):
+    """The second one exists only in the developer's database. On SQLite, a schema makes no second queue."""
+    application = Application(tmp_path, plain_engine(empty_url), alembic_autogenerate)
+    application.autogenerate()
+    application.upgrade()
+    migrate(empty_url, **second)
+    application.config.attributes["line"] = lambda: (alembic_autogenerate(), alembic_autogenerate(**second))
+    if backend == "postgresql" or "table_prefix" in second:
+        with pytest.raises(CommandError, match="upgrade_recovery_tables"):
+            application.check()
+        (call,) = (line for line in application.autogenerate().read_text().splitlines() if "alembic_upgrade" in line)
+        assert ('="mail' in call, "from_revision" in call) == (True, False)
+        application.upgrade()
+    application.check()
+
+
+@only_sqlite
+@pytest.mark.parametrize("arguments", ["table_prefix=PREFIX", '**{"table_prefix": PREFIX}'])
+def test_9_13_a_call_may_compute_its_prefix(empty_url, tmp_path, arguments):
+    application = Application(tmp_path, plain_engine(empty_url), lambda: alembic_autogenerate(table_prefix="q_"))
+    application.write('PREFIX = "q_"', f'recovery.alembic_upgrade("{VERSION}", {arguments})')
+    application.upgrade()
+    application.check()

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable
+import ast
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from alembic.runtime.migration import MigrationContext
 
 IncludeName = Callable[[str | None, Any, Any], bool]
-CALL: Final = re.compile(r"""^[^#\n]*\balembic_upgrade\(\s*(?:revision\s*=\s*)?["'](\d+)["']""", re.MULTILINE)
 
 
 def alembic_filter(
@@ -78,7 +77,7 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
 
     assert migration.connection is not None
     # A developer's database may be ahead of the history: after `recovery migrate`, or a revision that was deleted.
-    reached = min(stored_revision(migration.connection, tables) or "", _reached_by_history(migration))
+    reached = min(stored_revision(migration.connection, tables) or "", _reached_by_history(migration, tables))
     if reached < VERSION:
         # A downgrade leaves the tables. The call is last, because a statement of the application that waits while
         # our tables are locked can be in a deadlock.
@@ -86,10 +85,38 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
         script.upgrade_ops_list[-1].ops.append(call)
 
 
-def _reached_by_history(migration: MigrationContext) -> str:
-    """Return the highest revision of ours that a revision of the application asks for."""
+def _reached_by_history(migration: MigrationContext, tables: Tables) -> str:
+    """Return the highest revision of ours that a revision of the application asks for, for these tables."""
     files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
-    return max((name for file in files for name in CALL.findall(file.read_text("utf-8", "replace"))), default="")
+    calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))
+    revisions = (_literal(call.get("revision")) for call in calls if _is_for(call, tables, migration))
+    return max((revision for revision in revisions if isinstance(revision, str)), default="")
+
+
+def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
+    """Yield the arguments of each call of `alembic_upgrade` in a file, by name. None stands for `**`."""
+    source = file.read_bytes()
+    for node in ast.walk(ast.parse(source)) if b"alembic_upgrade" in source else ():
+        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "alembic_upgrade":
+            positional: dict[str | None, ast.expr] = {"revision": node.args[0]} if node.args else {}
+            yield positional | {keyword.arg: keyword.value for keyword in node.keywords}
+
+
+def _is_for(call: dict[str | None, ast.expr], tables: Tables, migration: MigrationContext) -> bool:
+    """Whether a call can mean these tables. An argument that is computed may have any value."""
+    assert migration.connection is not None
+    own = {"schema": tables.schema or "", "table_prefix": tables.prefix}
+    defaults = own if None in call else {"schema": None, "table_prefix": ""}
+    where: dict[str, Any] = {name: _literal(call[name], own[name]) if name in call else defaults[name] for name in own}
+    meant, default = (
+        tables_for(backends.backend_of(migration.connection), **where),
+        migration.dialect.default_schema_name,
+    )
+    return meant.prefix == tables.prefix and (meant.schema or default) == (tables.schema or default)
+
+
+def _literal(node: ast.expr | None, otherwise: object = None) -> object:
+    return node.value if isinstance(node, ast.Constant) else otherwise
 
 
 def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:

@@ -51,7 +51,7 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
     with (
         _alembic_silenced(),
         migration.begin_transaction(),
-        postgresql_migrations.exclusively(migration.execute, dialect, tables.schema),
+        postgresql_migrations.exclusively(migration.execute, dialect, tables.schema, tables.version.name),
     ):
         run(migration, scripts, tables, start, target, lambda _: None)
     return text.getvalue()

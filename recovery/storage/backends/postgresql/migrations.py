@@ -14,6 +14,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.storage.backends.postgresql.backend import NO_SCHEMA
+from recovery.storage.schema import Tables
 
 WAIT_SECONDS: Final = 60.0
 """How long to wait for another process that upgrades the same database, or for the users of the tables."""
@@ -26,6 +27,14 @@ CHANGED_SETTINGS: Final = (
 WOULD_DEADLOCK: Final = "RC001"
 """Our own SQLSTATE: a user of the tables waits for something that this transaction has locked before the upgrade."""
 
+# The rest of the path stays, for tables that an earlier release has created in its first schema.
+BESIDE_TABLE: Final = """SELECT set_config(
+    'search_path', CAST(relnamespace AS regnamespace) || ', ' || current_setting('search_path'), true
+) FROM pg_class WHERE oid = to_regclass('{table}')"""
+
+# PostgreSQL cancels an autovacuum only for a lock that has waited for deadlock_timeout, longer than the loop below may
+# wait. So a weak lock comes first, which keeps vacuums out, but no reader or writer.
+#
 # Senders lock inbox and then tasks, claims the other way round, so no order of locks is safe. This waits for one table
 # only, while it holds no other, and so is never part of a deadlock. If another is in use, it lets go and begins there.
 #
@@ -41,6 +50,10 @@ DECLARE
     give_up_at timestamptz := clock_timestamp() + interval '{wait_seconds} seconds';
     began_at timestamptz;
 BEGIN
+    PERFORM set_config('lock_timeout', '{wait_seconds}s', true);
+    FOREACH other IN ARRAY wanted LOOP
+        EXECUTE 'LOCK TABLE ' || other || ' IN SHARE UPDATE EXCLUSIVE MODE';
+    END LOOP;
     PERFORM set_config('lock_timeout',
         CASE WHEN has_written THEN ceil(extract(epoch FROM patience) * 500) || 'ms' ELSE '2s' END, true);
     WHILE awaited IS NOT NULL LOOP
@@ -68,10 +81,33 @@ BEGIN
     END LOOP;
 END $$"""
 
+SPLIT: Final = "An earlier upgrade has created some tables of recovery in another schema than the rest."
+# A schema with a version table of its own has another queue. Its key's name tells our table from the application's.
+STRAYS: Final = sa.text("""SELECT 'ALTER TABLE ' || CAST(stray.relnamespace AS regnamespace) || '.' || stray.relname
+    || ' SET SCHEMA ' || CAST(home.relnamespace AS regnamespace) || ';'
+FROM pg_class AS home, pg_class AS stray
+WHERE home.relname = CAST(:version AS text) AND coalesce(
+    (SELECT nspname = CAST(:schema AS text) FROM pg_namespace WHERE oid = home.relnamespace),
+    pg_table_is_visible(home.oid)
+)
+AND CAST(stray.relname AS text) = ANY (CAST(:names AS text[]))
+AND EXISTS (SELECT FROM pg_constraint WHERE conrelid = stray.oid AND conname = 'pk_' || stray.relname)
+AND NOT EXISTS (
+    SELECT FROM pg_class
+    WHERE (relnamespace, relname) IN ((home.relnamespace, stray.relname), (stray.relnamespace, home.relname))
+)
+ORDER BY 1""")
+
 
 @contextmanager
-def exclusively(execute: Callable[[str], object], dialect: str, schema: str | None) -> Iterator[None]:
-    """Keep other upgrades out until the transaction ends. Meanwhile, a table name without a schema is in `schema`."""
+def exclusively(
+    execute: Callable[[str], object], dialect: str, schema: str | None, version_table: str = "recovery_version"
+) -> Iterator[None]:
+    """Keep other upgrades out until the transaction ends.
+
+    Meanwhile, a table name without a schema is in `schema`. Without one, it is beside the version table, if the search
+    path finds that.
+    """
     if dialect != "postgresql":  # The write lock of SQLite keeps them out.
         yield
         return
@@ -82,6 +118,8 @@ def exclusively(execute: Callable[[str], object], dialect: str, schema: str | No
     execute("SET LOCAL lock_timeout = '2s'")  # Claims wait behind a statement that waits for a table.
     if schema:
         execute(f'SET LOCAL search_path = "{schema}"')
+    else:
+        execute(BESIDE_TABLE.format(table=version_table))
     yield  # After an error, the rollback undoes the settings.
     execute(_copy_settings("recovery.", ""))
 
@@ -95,6 +133,15 @@ def lock_tables(names: Sequence[str]) -> str:
     """Return a statement that locks those of the tables that exist, all or none, without a deadlock."""
     tables = ", ".join(f"to_regclass('{name}')" for name in names)
     return LOCK_TABLES.format(tables=tables, wait_seconds=f"{WAIT_SECONDS:g}", would_deadlock=WOULD_DEADLOCK)
+
+
+def repair_of_split(connection: sa.Connection, tables: Tables) -> str | None:
+    """Return the statements that move tables back, if an earlier release has created them in another schema."""
+    if connection.dialect.name != "postgresql":
+        return None
+    names = [table.name for table in tables.metadata.sorted_tables]
+    parameters = {"schema": tables.schema, "version": tables.version.name, "names": names}
+    return " ".join(connection.scalars(STRAYS, parameters)) or None
 
 
 def lacks_schema(connection: sa.Connection, schema: str | None) -> bool:
