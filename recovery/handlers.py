@@ -287,7 +287,7 @@ def reason(error: BaseException) -> str:
         return _listed(error, reason, "; ")
     text = "from a database" if is_database_error(error) else safe_text(error)
     place = origin(error).partition(" at ")[2]
-    return f"{type(error).__name__}: {text} (at {place})" if text else f"{type(error).__name__} (at {place})"
+    return type(error).__name__ + (f": {text}" if text else "") + (f" (at {place})" if place else "")
 
 
 def members(error: BaseException) -> list[BaseException]:

@@ -6,10 +6,12 @@ import json
 import logging
 import sys
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any, Final
 
 from recovery.handlers import current_claim
 from recovery.model.messages import Claim
+from recovery.storage.log import logger
 
 TASK_FIELDS: Final = ("task_id", "function", "queue", "attempt")
 _USUAL_ATTRIBUTES: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
@@ -55,7 +57,7 @@ def log_as_json() -> None:
     root = logging.getLogger()
     if not root.handlers:  # Otherwise the application has chosen its level.
         root.setLevel(logging.INFO)
-    logging.getLogger("recovery").setLevel(logging.INFO)
+    logger.setLevel(logging.INFO)
     for handler in list(root.handlers):
         if getattr(handler, "stream", None) in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
             root.removeHandler(handler)
@@ -68,3 +70,17 @@ def log_as_json() -> None:
 def is_logging_json() -> bool:
     """Whether `log_as_json` is in effect, so that nothing else should be printed."""
     return any(isinstance(handler.formatter, JsonFormatter) for handler in logging.getLogger().handlers)
+
+
+@cache
+def keep_warnings_visible() -> None:
+    """Print the worker's warnings while only a NullHandler would get them, as Python does while nothing would."""
+    fallback = logging.StreamHandler()
+    fallback.setLevel(logging.WARNING)
+
+    def is_unheard(record: logging.LogRecord) -> bool:
+        others = [*logger.handlers, *(logging.getLogger().handlers if logger.propagate else ())]
+        return record.name == logger.name and all(it is fallback or type(it) is logging.NullHandler for it in others)
+
+    fallback.addFilter(is_unheard)
+    logger.addHandler(fallback)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from weakref import WeakSet
 
 import sqlalchemy as sa
 
@@ -17,6 +18,15 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
+
+
+_written_in: Final[WeakSet[Any]] = WeakSet()
+"""The transactions of sessions in which the queue has written."""
+
+
+def has_uncommitted_writes(session: Session) -> bool:
+    """Whether the queue has written in the transaction that a session has open."""
+    return (transaction := session.get_transaction()) is not None and transaction in _written_in
 
 
 def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
@@ -43,6 +53,7 @@ class SessionSavepoints(Savepoints):
     def write(self, work: Work[R], **options: Any) -> R:
         def announced(connection: sa.Connection) -> R:
             _announce_write(self._session, self.settings.tables.tasks)
+            _written_in.add(self._session.get_transaction())
             return work(connection)
 
         return super().write(announced, **options)

@@ -20,6 +20,8 @@ if os.environ.get("CONFIGURES"):
         {"version": 1, "handlers": {"console": {"class": "logging.StreamHandler"}},
          "root": {"level": "INFO", "handlers": ["console"]}}
     )
+if os.environ.get("SILENCES"):
+    logging.getLogger().addHandler(logging.NullHandler())
 app = recovery.App()
 
 @app.task(max_attempts=1)
@@ -102,6 +104,12 @@ def test_4_29_dict_config_silences_no_warning(command, queue):
     ran = command.run("work", "--app", "shop:app", "--once", CONFIGURES="1")
     assert "The bank is away. This worker pauses" in ran.err
     assert "of pay is pending after attempt 1" in ran.err
+
+
+@on_sqlite
+def test_4_29_a_null_handler_hides_no_warning(command, queue):
+    queue.send("default", {"recovery:function": "pay"})
+    assert command.run("work", "--app", "shop:app", "--once", SILENCES="1").err.count("This worker pauses") == 1
 
 
 @on_sqlite

@@ -25,6 +25,14 @@ def export():
     Path("began").touch()
     time.sleep(600)
 
+@app.task(timeout_seconds=0.1, queue="mail")
+def hang():
+    time.sleep(600)
+
+@app.on_failure
+def failed(error, claim):
+    Path(f"failed-{claim.function}").write_text(f"{claim.is_final}: {error}")
+
 @app.on_stop
 async def stopped():
     with open("stopped", "a") as file:
@@ -58,6 +66,25 @@ def test_4_30_on_stop_runs_beside_a_thread_that_does_not_end(command, queue):
     command.end(worker)
     assert (command.folder / "stopped").read_text() == "stopped\n"
     assert (queue.task(task_id).state, queue.task(task_id).attempts) == ("pending", 0)
+
+
+@on_sqlite
+def test_4_28_the_hook_runs_after_a_stop_even_if_the_import_is_slow(command, queue):
+    queue.send("default", {"recovery:function": "export"}, max_attempts=1)
+    (command.folder / "shop.py").write_text(SHOP + "time.sleep(2 * Path('began').exists())")
+    worker = command.start("work", "--app", "shop:app", "--grace", 0)
+    wait_for((command.folder / "began").exists)
+    worker.terminate()
+    command.end(worker)
+    assert (command.folder / "failed-export").read_text() == "True: its worker was stopped"
+
+
+@on_sqlite
+def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
+    task_id = queue.send("default", {"recovery:function": "export"}, max_attempts=1).task_id
+    queue.send("mail", {"recovery:function": "hang"}, max_attempts=1)
+    command.run("work", "--app", "shop:app", "--drain", "--grace", 0)
+    assert "because a task of 'hang' did not end" in str(queue.explain(task_id))
 
 
 @pytest.mark.proof

@@ -231,13 +231,18 @@ def test_4_26_a_refused_commit_fails_the_attempt(shop):
     assert (shop.run(twice.message()).state, shop.points(), shop.failures) == ("failed", [], [("IntegrityError", True)])
 
 
-@pytest.mark.parametrize("hides_errors", [False, True])
-def test_4_26_a_function_must_not_commit(shop, hides_errors):
+@pytest.mark.parametrize("reaction", ["raises", "returns", "retries"])
+def test_4_26_a_function_must_not_commit(shop, reaction):
     @shop.task()
     def reward(session):
-        with suppress(*[Exception] * hides_errors):
+        try:
             session.add(Point(order_id=7))
             session.commit()
+        except Exception as error:
+            if reaction == "raises":
+                raise
+            if reaction == "retries":
+                raise Retry(0) from error
 
     task = shop.run(reward.message())
     assert (task.state, task.attempts, shop.points()) == ("failed", 1, [])
@@ -368,3 +373,15 @@ def test_4_25_a_session_that_is_closed_gets_no_warning(shop, way, caplog):
             return point.id
 
     assert (shop.run(book.message()).result, caplog.text) == (1, "")
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_4_25_a_send_that_nobody_commits_gets_a_warning(shop, way, caplog, commits):
+    """A context closes the session afterwards, as Flask's does."""
+    session = Session(shop.engine)
+    shop.app.around(lambda: session)
+    if commits:
+        shop.app.around(session.begin)
+    forward = way.task(name="forward")(lambda: shop.queue.on(session).send("mail", {}).ack)
+    assert shop.run(forward.message()).state == "done"
+    assert (bool(sent(shop.queue, "mail")), "did not commit afterwards" in caplog.text) == (commits, not commits)

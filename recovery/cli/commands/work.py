@@ -56,7 +56,13 @@ AppName = Annotated[
     typer.Option("--app", metavar="MODULE:NAME", help="A recovery.App, with handlers or task functions."),
 ]
 SlotCount = Annotated[
-    int, typer.Option(min=1, max=SLOTS_MAX, metavar="NUMBER", help="How many tasks each process runs at once.")
+    int,
+    typer.Option(
+        min=1,
+        max=SLOTS_MAX,
+        metavar="NUMBER",
+        help="How many tasks each process runs at once; with an App, of each queue.",
+    ),
 ]
 PauseAfter = Annotated[
     int, typer.Option(min=0, metavar="NUMBER", help="Pause a queue after so many failures in a row. 0: never.")
@@ -84,7 +90,8 @@ Repository = Annotated[
     typer.Option("--worktree", metavar="FOLDER", help="Give each task a worktree and a branch of this git repository."),
 ]
 Principal = Annotated[
-    str | None, typer.Option("--as", metavar="NAME", help="The name in which handlers send messages with the queue.")
+    str | None,
+    typer.Option("--as", metavar="NAME", help="The name in which the worker sends: for Finish(then=), steps and cron."),
 ]
 Targets = Annotated[
     list[str] | None,

@@ -112,6 +112,8 @@ def own_message(to: str, payload: Payload | None, settings: Limits, **fields: An
         raise Misconfigured("Nobody is named as the sender. Pass principal=... to Queue.open or to Settings.")
     if callable(to):
         raise InvalidEnvelope("to is a function. Send its message: queue.send(function.message(...))", field="to")
+    if isinstance(payload, Message):
+        raise InvalidEnvelope("A Message names its queue already. Write queue.send(message).", field="payload")
     queue = checked_text(to, "to")
     if fields["message_id"] is None:
         fields["message_id"] = secrets.token_hex(12)

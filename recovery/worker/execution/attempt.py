@@ -120,6 +120,8 @@ class Attempt:
     """Whether the worker has tried to commit the function's session. Then only the task's row says how it ended."""
     sessions: WeakSet[Session] | None = None
     """The sessions in which the handler has begun a transaction."""
+    uncommitted: list[Any] | None = None
+    """Their transactions in which it has sent, if they were open when it returned, and were not committed since."""
     has_thread = False
     """Whether an async handler has a function of `once` running in a thread."""
     is_storing = False

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 import sqlalchemy as sa
 
 from recovery import handlers
+from recovery.storage.sessions import has_uncommitted_writes
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
 
@@ -20,6 +22,10 @@ LEFT_OPEN: Final = (
     "Warning: %s has left a transaction of its session open. That keeps its locks, on SQLite even from this worker, "
     "and the next task may commit its changes. Close the session before the handler ends (a scoped_session has "
     "remove()), or let the worker do that: @app.task(session=True)."
+)
+NOT_SENT: Final = (
+    "Warning: Task %s: its handler used queue.on(session), but did not commit afterwards. What it has sent in that "
+    "transaction is not stored. Commit before the handler returns."
 )
 
 
@@ -36,9 +42,24 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
         attempt.sessions.add(session)
 
 
+def expect_commits(attempt: Attempt) -> None:
+    """Call this when the handler has returned. A context of `around` may still commit what it has sent."""
+    for session in filter(has_uncommitted_writes, attempt.sessions or ()):
+        attempt.uncommitted = uncommitted = attempt.uncommitted or []
+        uncommitted.append(session.get_transaction())
+        sa.event.listen(session, "after_commit", partial(_on_commit, uncommitted, uncommitted[-1]), once=True)
+
+
+def _on_commit(uncommitted: list[Any], transaction: object, session: Session) -> None:
+    if session.get_transaction() is transaction:
+        uncommitted.remove(transaction)
+
+
 def check_left_open(attempt: Attempt) -> None:
     """Warn once for each handler. Roll back what a plain one has begun, if it did not return."""
     callee = attempt.callee
+    if attempt.uncommitted and not attempt.has_own_finish:  # The completer warns of a finish.
+        logger.warning(NOT_SENT, attempt.claim.task_id[:12])
     for session in [session for session in attempt.sessions or () if session.in_transaction()]:
         if not callee.has_left_transaction:
             callee.has_left_transaction = True

@@ -150,8 +150,12 @@ class _Transaction:
             for event, listener in (("after_begin", after_begin), ("before_commit", self._refuse_commit)):
                 sa.event.listen(self._session, event, listener)
                 stack.callback(sa.event.remove, self._session, event, listener)
-            yield
-        if self._has_tried_commit:  # The function has caught the error.
+            try:
+                yield
+            except Exception:
+                if not self._has_tried_commit:
+                    raise
+        if self._has_tried_commit:  # Whatever the function has made of that error, another attempt would do the same.
             raise handlers.Failed(OWN_COMMIT, retryable=False)
 
     def _refuse_commit(self, session: Session) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from recovery.errors import Busy, RecoveryError
 from recovery.model.messages import Claim
+from recovery.model.states import WORKER_STOPPED
 from recovery.queue import Queue
 from recovery.worker.execution.attempt import Attempt, Outcome, Stuck
 from recovery.worker.execution.outcome_log import log_outcomes
@@ -95,6 +96,8 @@ class WorkerState(Lifecycle):
         self.run = RunState()
         """The current run, or the last one."""
         self.is_retiring = False
+        self.stop_reason = WORKER_STOPPED
+        """What the history says of the tasks that a stop interrupts."""
         self.tasks_left: float = math.inf
         """How many more tasks the worker may claim."""
         self.rest_until = self.gap_ended_at = -math.inf

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 from recovery.app import App
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.handlers import Handler
-from recovery.integrations.logs import log_as_json
+from recovery.integrations.logs import keep_warnings_visible, log_as_json
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED
 from recovery.queue import Queue
@@ -143,6 +143,7 @@ class WorkerPool:
         handler = self._make_handler(queue)
         if self._config.logs_json:  # Again, because the application may have set up its own logging.
             log_as_json()
+        keep_warnings_visible()
         return handler
 
     def _owner_of(self, number: int) -> str:

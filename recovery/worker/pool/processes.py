@@ -30,6 +30,8 @@ POLL_SECONDS: Final = 0.2
 LOOK_SECONDS: Final = POLL_SECONDS
 """Its name in earlier releases."""
 RESTART_SECONDS: Final = 1.0
+AFTER_DEATH_SECONDS: Final = 20.0
+"""How long it may take during a stop to end the attempts of a process, which can need an import of the application."""
 KILL_SECONDS: Final = 4.0
 """How long the processes may take to end after their grace."""
 LAST_SECONDS: Final = 2.0
@@ -112,7 +114,7 @@ class Processes:
         self._code = 0
         self._refusal = ""
         self._signal = 0
-        self._signalled_at = 0.0
+        self._signalled_at = self._last_death_at = 0.0
         self._must_end_at = float("inf")
         self._is_alive = os.pipe()
         self._stop_signals = stop_signals()
@@ -142,9 +144,11 @@ class Processes:
         if now > self._must_end_at:
             return False
         if self._signal or self._refusal:
-            if now > self._signalled_at + self._grace_seconds + KILL_SECONDS:
-                self._signal_all(signal.SIGKILL)
-                self._signalled_at = now  # What runs after their death has as long.
+            kill_at = self._signalled_at + self._grace_seconds + KILL_SECONDS
+            for process_id, job in self._running.items():
+                if now > (kill_at if job is not None else max(kill_at, self._last_death_at + AFTER_DEATH_SECONDS)):
+                    with suppress(OSError):
+                        os.killpg(process_id, signal.SIGKILL)
             return bool(self._running)
         for job in self._jobs:
             if not job.is_over and now >= job.start_at and job not in self._running.values():
@@ -214,6 +218,7 @@ class Processes:
             if (self._signal or self._refusal) and {-code, code - 128} & {signal.SIGKILL, *SIGNALS}:
                 name = ""
             self._start(None, lambda: after_death(note, name))
+            self._last_death_at = time.monotonic()
         if job.every_seconds is not None:
             job.start_at = time.monotonic() + job.every_seconds
         elif code == UNUSABLE or (code in (0, 1) and not note and not job.restarts) or self._once:
