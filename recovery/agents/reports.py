@@ -20,6 +20,11 @@ HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(
 NUMBER_MAX: Final = 2**50
 NOT_STARTED: Final = "not_started"
 """The `error_code` of an agent that has failed before it got the prompt."""
+STOP_REASONS: Final = ("end_turn", "max_tokens", "max_turn_requests", "refusal", "cancelled")
+"""How a turn ends in the Agent Client Protocol, and with Grok."""
+GROK_NO_SESSION: Final = ("Not signed in", "Couldn't start session", "Couldn't initialize", "Couldn't create session")
+TOKEN_COUNTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens", "output_tokens")
+"""Claude Code and Grok leave cached tokens out of `input_tokens`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +33,8 @@ class Report:
 
     `status` and `error_code` are those of the request to the model that failed. `began` is False only if the events
     show that the agent has done nothing. `cost_usd` is the total of its session, and `run_cost_usd` the part of this
-    run, where the agent says that.
+    run, where the agent says that. `has_ending` is whether an event says how the turn has ended, and `unknown_ending`
+    is that event's word if this release does not know it.
     """
 
     answer: str | None
@@ -44,6 +50,8 @@ class Report:
     lacks_our_tools: bool = False
     run_cost_usd: float | None = None
     has_reached_budget: bool = False
+    has_ending: bool = True
+    unknown_ending: str = ""
 
 
 def events(text: str) -> list[Event]:
@@ -59,7 +67,10 @@ def events(text: str) -> list[Event]:
 def read_claude(log: Sequence[Event]) -> Report:
     """The last `result` counts. Either `is_error` or the subtype may say that it has failed."""
     end = _last(log, "result")
-    is_done = bool(end) and not end.get("is_error") and not _text(end.get("subtype")).startswith("error")
+    subtype = _text(end.get("subtype", "success"))
+    claims_success = bool(end) and not end.get("is_error") and not subtype.startswith("error")
+    unknown = _unknown(subtype, ("success",)) if claims_success else ""
+    is_done = claims_success and not unknown
     limit = _object(_last(log, "rate_limit_event").get("rate_limit_info"))
     start = next((event for event in _of_type(log, "system") if event.get("subtype") == "init"), {})
     servers = [(server.get("name"), server.get("status")) for server in map(_object, _list(start.get("mcp_servers")))]
@@ -79,6 +90,8 @@ def read_claude(log: Sequence[Event]) -> Report:
         lacks_our_tools=("recovery", "failed") in servers,
         run_cost_usd=_cost_of_results(_of_type(log, "result")),
         has_reached_budget=end.get("subtype") == "error_max_budget_usd",
+        has_ending=bool(end),
+        unknown_ending=unknown,
     )
 
 
@@ -104,18 +117,33 @@ def read_codex(log: Sequence[Event]) -> Report:
     end, session = _last(log, "turn.completed", "turn.failed"), _session(log, "thread_id")
     if end.get("type") != "turn.completed":
         began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
-        return _failed(log, session, began=began)
+        error = last_error(log)
+        return Report(None, session, error=error, status=_status(error), began=began, has_ending=bool(end))
     items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]
     return Report(_text(_last(items, "agent_message").get("text")), session, tokens(end.get("usage")))
 
 
 def read_grok(log: Sequence[Event]) -> Report:
-    """The text comes in pieces. Any other stop reason than EndTurn is no good end."""
-    end, session = _last(log, "end"), _session(log, "sessionId")
-    if end.get("stopReason") != "EndTurn":
-        return _failed(log, session, began=True)  # Its events do not show the commands that it runs.
-    answer = "".join(_text(event.get("data")) for event in _of_type(log, "text"))
-    return Report(answer, session, tokens(end.get("usage")))
+    """Grok 0.2 writes `EndTurn` for `end_turn`. It prints neither `available_commands` nor the commands it runs."""
+    end, last = _last(log, "end"), _last(log, "end", "error")
+    stop_reason = re.sub("(?<=[a-z])(?=[A-Z])", "_", _text(end.get("stopReason"))).lower()
+    if _last(log, "max_turns_reached"):
+        stop_reason = "max_turn_requests"
+    is_done = stop_reason == "end_turn"
+    error = "" if is_done else last_error(log) or stop_reason
+    shows_all = bool(last and _last(log, "available_commands")) or error.startswith(GROK_NO_SESSION)
+    return Report(
+        _last_message(log) if is_done else None,
+        _session(log, "sessionId"),
+        tokens(last.get("usage")),
+        error=error,
+        status=_status(error),
+        error_code=stop_reason,
+        began=not shows_all or any(event.get("type") not in ("available_commands", "error") for event in log),
+        run_cost_usd=_number(end.get("total_cost_usd", last.get("total_cost_usd"))),
+        has_ending=bool(last),
+        unknown_ending=_unknown(stop_reason, STOP_REASONS) if end else "",
+    )
 
 
 def read_acp(log: Sequence[Event]) -> Report:
@@ -134,12 +162,14 @@ def read_acp(log: Sequence[Event]) -> Report:
         began=failure.get("stage") not in ("start", "load"),  # An agent need not report its tool calls.
         denied_tools=tuple(sorted({_text(event.get("kind")) for event in _of_type(log, "denied")})),
         lacks_our_tools=bool(end.get("lacks_our_tools")),
+        has_ending=bool(end or failure),
+        unknown_ending=_unknown(stop_reason, STOP_REASONS) if end else "",
     )
 
 
 def _last_message(log: Sequence[Event]) -> str:
     """A message comes in pieces, and ends at a tool call or where the id changes."""
-    groups = groupby(_of_type(log, "text", "tool"), lambda event: (event["type"], event.get("message_id")))
+    groups = groupby(_of_type(log, "text", "tool", "tool_call"), lambda event: (event["type"], event.get("message_id")))
     messages = ("".join(_text(event.get("data")) for event in pieces) for _, pieces in groups)
     return ("", *filter(str.strip, messages))[-1]
 
@@ -154,12 +184,11 @@ def last_error(log: Sequence[Event]) -> str:
 def tokens(usage: Mapping[str, Any] | None) -> int | None:
     """Return how many tokens went in and out."""
     counts = _object(usage)
-    return sum(int(_number(counts.get(name)) or 0) for name in ("input_tokens", "output_tokens")) if counts else None
+    return sum(int(_number(counts.get(name)) or 0) for name in TOKEN_COUNTS) if counts else None
 
 
-def _failed(log: Sequence[Event], session: str | None, *, began: bool) -> Report:
-    error, stop_reason = last_error(log), _text(_last(log, "end").get("stopReason"))
-    return Report(None, session, error=error or stop_reason, status=_status(error), error_code=stop_reason, began=began)
+def _unknown(ending: str, known: Sequence[str]) -> str:
+    return "" if ending in known else repr(ending[:40])
 
 
 def _status(error: str) -> int | None:

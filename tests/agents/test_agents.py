@@ -39,8 +39,8 @@ def test_an_agent_that_cannot_work_now(agent, order, words):
 def test_an_agent_without_an_answer(agent):
     """The exit code 0 does not help it."""
     task, _ = agent("no answer")
-    assert (task.state, task.attempts) == ("pending", 1)
-    assert task.last_error == "claude has ended without an answer (exit code 0)"
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert "does not know (exit code 0, but no known last event)" in task.reason
 
 
 @on_sqlite

@@ -47,7 +47,8 @@ def main():
     if ending == "hang":
         signal.pause()
     save()
-    end = {"type": "result", "subtype": ending, "is_error": ending != "answer", "result": order, "session_id": session}
+    subtype = "success" if ending == "answer" else ending
+    end = {"type": "result", "subtype": subtype, "is_error": ending != "answer", "result": order, "session_id": session}
     if "ONLY_TOTALS" not in os.environ:
         end["model_usage_since_last_result"] = {"model": {"costUSD": spent}}
     print(json.dumps(end | ({} if "NO_COSTS" in os.environ else {"total_cost_usd": before + spent})))

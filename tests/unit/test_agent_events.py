@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from recovery.agents.coding import acp
 from recovery.agents.coding.agent import result_of
 from recovery.agents.coding.failures import obstacle
 from recovery.agents.coding.profiles import PROFILES, events
@@ -45,6 +46,13 @@ FAILURES = [
     ("codex", error("unexpected status 503 Service Unavailable: nope"), "HTTP 503"),
     ("codex", "Error: required MCP servers failed to initialize: recovery", "MCP server"),
     ("codex", error("429 Too Many Requests") + "\n" + error("The input is too long."), None),
+    ("codex", error("rate limit exceeded: Please try again in 1s."), "limit"),
+    ("codex", error("stream disconnected before completion: stream closed before response.completed"), "network"),
+    ("codex", error("stream disconnected before completion: Incomplete response, reason: content_filter"), None),
+    ("codex", error("The requested model 'x' does not exist."), "model's name"),
+    ("codex", error("The 'x' model is not supported when using Codex with a ChatGPT account."), "model's name"),
+    ("codex", error("To use Codex with your ChatGPT plan, upgrade to Plus"), "plan"),
+    ("codex", error("Missing environment variable: `OPENAI_API_KEY`."), "has no key"),
     ("grok", error("API error (status 402 Payment Required): nope"), "limit"),
     ("grok", error("API error (status 403 Forbidden): You have run out of credits"), "limit"),
     ("grok", error("API error (status 403 Forbidden): spending limit"), "limit"),
@@ -59,6 +67,21 @@ def test_only_what_stops_every_task_causes_a_pause(name, output, words):
     """The reason says what it is."""
     pause = pause_for(name, output)
     assert pause is None if words is None else words in str(pause)
+
+
+@pytest.mark.parametrize(
+    ("message", "words"),
+    [
+        ("You've hit your session limit · resets 3:45pm", "limit"),
+        ("You've hit your Opus limit · resets 3:45pm", "limit"),
+        ("You've hit your monthly spend limit", "limit"),
+        ("Login expired · Please run /login", "not signed in"),
+    ],
+)
+def test_15_3_the_limits_of_claude_behind_acp(message, words):
+    """Its adapter passes on no HTTP status."""
+    output = error(f"Internal error: {message}")
+    assert words in str(obstacle("adapter", acp.PROFILE.read(events(output)), output, acp.PROFILE))
 
 
 @pytest.mark.parametrize(

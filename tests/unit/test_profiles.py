@@ -33,6 +33,14 @@ RECORDED = {
         '{"type":"end","stopReason":"EndTurn","sessionId":"76a2","usage":{"input_tokens":1,"output_tokens":1}}\n',
         ("all done", "76a2", 2, None),
     ),
+    "grok 1.0": (
+        '{"type":"available_commands","tools":["run_terminal_command"]}\n'
+        '{"type":"tool_call","toolCallId":"call_2","kind":"execute","rawInput":{"command":"echo hi"}}\n'
+        '{"type":"text","data":"all done"}\n{"type":"usage","usage":{"input_tokens":1,"output_tokens":1}}\n'
+        '{"type":"end","stopReason":"end_turn","sessionId":"01a2","total_cost_usd":0.08,'
+        '"usage":{"input_tokens":2,"cache_read_input_tokens":5,"output_tokens":2,"total_tokens":9}}\n',
+        ("all done", "01a2", 9, None),
+    ),
     "grok interrupted": (
         '{"type":"text","data":"all "}\n{"type":"end","stopReason":"Cancelled","sessionId":"76a2"}\n',
         (None, "76a2", None, None),

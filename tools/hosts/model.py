@@ -4,8 +4,9 @@ The prompt has a list of steps after the word SCRIPT. The number of tool results
 
     SCRIPT [{"call": "Bash", "args": {"command": "ls"}}, {"say": "done"}]
 
-A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error. A step with "until" is left out once a
-later message of the user has that text.
+A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error, with the fields of "error" and with
+"headers" if it has them. A step with "fail" ends the stream with that error code, or cuts it if there is none. A step
+with "until" is left out once a later message of the user has that text.
 
 It speaks what the three programs speak: the Responses API (codex, grok) and the Messages API (claude).
 """
@@ -25,6 +26,10 @@ NUMBERS = itertools.count(1)
 USAGE = {"input_tokens": 10_000, "output_tokens": 1, "total_tokens": 10_001}
 PRICE_USD = 0.040_02
 """Of each answer, at the prices of Claude Code's default model: $4 and $20 for a million tokens in and out."""
+TICKS = {"cost_in_usd_ticks": round(PRICE_USD * 10**10)}
+"""How xAI's API tells Grok that price."""
+ASIDES = ("generate a very short title", "generating the session title", "Write an ultra-short dashboard line")
+"""How codex-acp and Grok ask for a title or a summary."""
 ANSWERED: list[str] = []
 """The URL of the model, once for each of its answers."""
 
@@ -38,9 +43,14 @@ def texts(content: Any) -> str:
     return "\n".join(texts(part) for part in content or [])
 
 
+def is_aside(body: dict[str, Any]) -> bool:
+    """Whether a request is not part of the turn. It may quote the script, and is free: Grok does not count it."""
+    return any(words in texts(body.get("input")) for words in ASIDES)
+
+
 def next_step(body: dict[str, Any]) -> dict[str, Any]:
     """Find the last script in a conversation, and the step that is next."""
-    if "generate a very short title" in texts(body.get("input")):  # codex-acp quotes the script in a second thread.
+    if is_aside(body):
         return {"say": '{"title": "A script"}'}
     steps: list[dict[str, Any]] = [{"say": "There is no script."}]
     done = 0
@@ -74,8 +84,13 @@ def responses(step: dict[str, Any]) -> Iterator[dict[str, Any]]:
         item |= {"type": "message", "role": "assistant", "content": [text]}
     details = {"input_tokens_details": {"cached_tokens": 0}, "output_tokens_details": {"reasoning_tokens": 0}}
     response = {"id": f"response_{number}", "object": "response", "created_at": 0, "model": "scripted"}
-    ended = response | {"status": "completed", "output": [item], "usage": USAGE | details}
+    ended = response | {"status": "completed", "output": [item], "usage": USAGE | details | TICKS}
     yield {"type": "response.created", "response": response | {"status": "in_progress", "output": []}}
+    if "fail" in step:
+        if step["fail"]:
+            error = {"code": step["fail"], "message": step["say"]}
+            yield {"type": "response.failed", "response": response | {"status": "failed", "output": [], "error": error}}
+        return
     yield {"type": "response.output_item.added", "output_index": 0, "item": item}
     if "say" in step:
         place = {"item_id": item["id"], "output_index": 0, "content_index": 0}
@@ -113,10 +128,11 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers.get("content-length", 0))) or b"{}")
         if "status" in (step := next_step(body)):
-            error = {"type": "error", "error": {"type": "api_error", "message": step["say"]}}
-            self._answer("application/json", json.dumps(error), step["status"])
+            error = {"type": "error", "error": {"type": "api_error", "message": step["say"], **step.get("error", {})}}
+            self._answer("application/json", json.dumps(error), step["status"], **step.get("headers", {}))
             return
-        ANSWERED.append(f"http://127.0.0.1:{self.server.server_port}")
+        if not is_aside(body):
+            ANSWERED.append(f"http://127.0.0.1:{self.server.server_port}")
         speak = messages if "/messages" in self.path else responses
         events = [{**event, "sequence_number": number} for number, event in enumerate(speak(next_step(body)))]
         if body.get("stream"):
@@ -134,11 +150,13 @@ class Handler(BaseHTTPRequestHandler):
         model = {"id": "scripted", "object": "model", "created": 0, "owned_by": "nobody"}
         self._answer("application/json", json.dumps({"object": "list", "data": [model]}))
 
-    def _answer(self, kind: str, text: str, status: int = 200) -> None:
+    def _answer(self, kind: str, text: str, status: int = 200, **headers: str) -> None:
         data = text.encode()
         self.send_response(status)
         self.send_header("content-type", kind)
         self.send_header("content-length", str(len(data)))
+        for name, value in headers.items():
+            self.send_header(name, value)
         self.end_headers()
         self.wfile.write(data)
 

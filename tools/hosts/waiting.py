@@ -2,7 +2,6 @@
 
 import subprocess
 
-from recovery import Queue
 from tests.plugins.commands import wait_for
 
 
@@ -23,10 +22,9 @@ def waits(trial):
         return f"NO: it has called nothing: {trial.task(task_id)['last_error']}"
     if not kill_worker_when(trial, options, (trial.folder / "work" / "asked").exists):
         return "NO: it did not go on with the result"
-    with Queue.open(f"sqlite:///{trial.folder}/home/.local/share/recovery/recovery.db") as queue:
-        if not kill_worker_when(trial, options, queue.questions):
-            return "NO: it has asked nothing"
-        trial.recovery("answer", queue.questions()[0].task_id, "turquoise", "--as", "boss")
+    if not kill_worker_when(trial, options, trial.queue.questions):
+        return "NO: it has asked nothing"
+    trial.recovery("answer", trial.queue.questions()[0].task_id, "turquoise", "--as", "boss")
     trial.recovery(*trial.worker("--once", *options))
     if (answer := trial.recovery("wait", task_id, "--timeout", "0")) != "painted\n":
         return f"NO: after the answer, it said {answer!r}"

@@ -140,7 +140,11 @@ class Turn:
         except TimeoutError:
             self._fail(f"it has not answered within {START_SECONDS:g} seconds")
         except ValidationError as error:
-            self._fail(f"it has sent an invalid {error.title}")
+            if self._stage == "prompt":  # Its turn has ended, but not in a way that this version of ACP has.
+                reasons = [fault["input"] for fault in error.errors() if fault["loc"] == ("stopReason",)]
+                emit("end", stop_reason=reasons[0] if reasons else f"an invalid {error.title}")
+            else:
+                self._fail(f"it has sent an invalid {error.title}")
         except ConnectionError:
             self._fail("")  # Its standard error says why.
         else:

@@ -14,10 +14,10 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from recovery.agents.coding.acp import choose_agent, protocol_failure
+from recovery.agents.coding.acp import choose_agent
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, prompt_of
 from recovery.agents.coding.costs import Spending
-from recovery.agents.coding.failures import complains, no_tools, obstacle
+from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
 from recovery.agents.coding.places import (
     NAME,
     OTHER_REPOSITORY,
@@ -169,7 +169,10 @@ class AgentHandler:
         return report
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
-        """Return the report of an earlier run if that has done the task. Raises Suspended if it wants to wait."""
+        """Return the report of an earlier run if that has done the task.
+
+        Raises Suspended if it wants to wait, and Failed if it has failed the task for good.
+        """
         is_usable = self._runs.can_take_over(claim, run)
         if _started_with(run).get("step", FIRST_STEP) != conversation.next_step:
             return None  # Its step is stored, and the next turn is due.
@@ -180,7 +183,10 @@ class AgentHandler:
         if is_usable:
             self._wait(claim, spending, run)
         report = self._end_turn(claim, conversation, spending, run)
-        return report if is_usable and self._failure(report, run) is None else None
+        failure = self._failure(report, run)
+        if isinstance(failure, Failed) and not failure.retryable:
+            raise failure
+        return report if is_usable and failure is None else None
 
     def _end_turn(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report:
         """Keep the session of a run that has ended.
@@ -260,19 +266,20 @@ class AgentHandler:
 
     def _failure(self, report: Report, run: Path) -> Exception | None:
         """Return why a run has not done the task, or None if it has."""
+        if report.unknown_ending:
+            return unknown_ending(self._name, report, run, self._profile)
         if self._has_tools and report.lacks_our_tools:
             return no_tools(self._name, report)
         if report.answer is not None:
             return Failed("The agent has ended, but a task that it sent was not stored.") if has_refused(run) else None
-        end = read_end(run)
-        has_ended_itself = end["why"] is None and end["code"] >= 0 and not end.get("was_signalled")
-        if has_ended_itself and (pause := obstacle(self._name, report, self._text(run), self._profile)):
-            return pause
-        if has_ended_itself and (failure := protocol_failure(self._name, report, run)):
-            return failure
+        end = read_end(run) if (run / "end.json").exists() else {"why": "the program was killed"}
+        if end["why"] is None and end["code"] >= 0 and not end.get("was_signalled"):
+            if end["code"] == 0 and not report.has_ending:
+                return unknown_ending(self._name, report, run, self._profile)
+            pause = obstacle(self._name, report, self._text(run), self._profile)
+            if failure := pause or protocol_failure(self._name, report, run, self._profile):
+                return failure
         why = end["why"] or f"{self._name} has ended without an answer (exit code {end['code']})"
-        if has_ended_itself and report.error_code == "Cancelled":
-            why = f"{self._name} has ended, because it wanted to use a tool that it may not use. Allow it after `--`"
         return Failed(why, report.error or tail(run / "errors"))
 
     def _read(self, run: Path) -> Report:

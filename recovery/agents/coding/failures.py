@@ -5,11 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final
 
 from recovery.agents.coding.profiles import PROFILES, Profile
-from recovery.agents.reports import Report, events, last_error
-from recovery.handlers import Postponed
+from recovery.agents.reports import NOT_STARTED, Report, events, last_error
+from recovery.handlers import Failed, Postponed
 
 LIMIT_SECONDS: Final = (60.0, 691_200.0)
 """The shortest and the longest pause until a limit is reset. The longest limits are weekly."""
@@ -35,6 +36,10 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
         reason = "is not signed in. Start it once in a terminal, and sign in."
     elif status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
         reason = f"has no access to its model (HTTP {status}). Check its account and the model's name."
+    elif _has_any(words, profile.no_access):
+        reason = "has no access to its model. Check its account's plan and the model's name."
+    elif _has_any(words, profile.no_key):
+        reason = "has no key for its model. Give the worker the variable that the agent's configuration names."
     elif status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         reason = f"gets no answer from its model (HTTP {status})."
     elif report.error_code == "connection_failed" or _has_any(words, profile.unreachable):
@@ -46,6 +51,30 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
     else:
         return None
     return Postponed(f"{name} {reason}", began=report.began)
+
+
+def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
+    """Return the outcome of a session that could not be opened, or of a turn that has stopped for a known reason."""
+    if report.error_code == NOT_STARTED:
+        cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
+        return Postponed(f"{name} could not open a session: {cause}.", began=False)
+    if report.error_code not in profile.stops:
+        return None
+    reason = f"{name} {profile.stops[report.error_code]} ({report.error_code})"
+    if report.denied_tools:
+        reason += f". It was denied a permission, which --allow {','.join(report.denied_tools)} gives"
+    return Failed(reason, retryable=report.error_code != "refusal")
+
+
+def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Failed:
+    """Return the failure of a run that may have done its work. Another attempt might do that again."""
+    how = report.unknown_ending or "exit code 0, but no known last event"
+    return Failed(
+        f"{name} has ended in a way that recovery does not know ({how})",
+        f"Its work may be done, so check {run / 'output'} before you retry. This release was tested with "
+        f"{', '.join(profile.tested)}. Use one of these, or upgrade recovery.",
+        retryable=False,
+    )
 
 
 def no_tools(name: str, report: Report) -> Postponed:

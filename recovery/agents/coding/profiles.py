@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from recovery.agents.reports import (
@@ -25,6 +25,12 @@ __all__ = ["PROFILES", "Profile", "Report", "events", "tokens"]
 
 Server = Mapping[str, Any]
 """How to start the server of our tools: `command`, `args` and `env`."""
+STOPS: Final = {
+    "refusal": "has refused the task",
+    "max_tokens": "has reached its limit of tokens",
+    "max_turn_requests": "has reached its limit of requests in one turn",
+    "cancelled": "has cancelled its turn",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +61,14 @@ class Profile:
     """The option that limits how many US dollars a run spends."""
     saved_cost: Callable[[str], float | None] = lambda _: None
     """Returns what a session has cost by the agent's own files, for a run that has ended without saying so."""
+    no_access: tuple[str, ...] = ()
+    """What it prints for a model that does not exist, or is not part of the account's plan."""
+    no_key: tuple[str, ...] = ()
+    """What it prints when the variable with its key is not set."""
+    stops: Mapping[str, str] = field(default_factory=lambda: STOPS)
+    """What it has done if its turn ends for one of these reasons."""
+    tested: tuple[str, ...] = ()
+    """The releases with which `make hosts` has passed."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line."""
@@ -91,11 +105,14 @@ PROFILES: Final[Mapping[str, Profile]] = {
         chooses_session=False,
         read=read_claude,
         no_session=("No conversation found",),
-        not_signed_in=("Not logged in", "Failed to authenticate", "Invalid API key", "OAuth token has expired"),
-        limit_reached=("usage limit", "hour limit", "weekly limit", "(429)", "Credit balance is too low"),
+        not_signed_in=("Not logged in", "Failed to authenticate", "Invalid API key", "OAuth token has expired",
+                       "OAuth token revoked", "Login expired"),
+        limit_reached=("usage limit", "hour limit", "weekly limit", "session limit", "Opus limit", "Sonnet limit",
+                       "spend limit", "(429)", "Credit balance is too low"),
         tools=tools_of_claude,
         budget_option="--max-budget-usd",
         saved_cost=saved_cost_of_claude,
+        tested=("claude 2.1.348", "claude 2.1.358"),
     ),
     "codex": Profile(
         start=("codex", "exec", "{arguments}", "--json", "--skip-git-repo-check", "-"),
@@ -104,9 +121,17 @@ PROFILES: Final[Mapping[str, Profile]] = {
         read=read_codex,
         no_session=("no rollout found",),
         not_signed_in=("401 Unauthorized", "Not logged in", "codex login", "sign in again"),
-        limit_reached=("usage limit", "429 Too Many Requests", "Quota exceeded", "out of credits", "spend cap"),
-        unreachable=("experiencing high demand", "is at capacity", "error sending request"),
+        limit_reached=("usage limit", "429 Too Many Requests", "Quota exceeded", "out of credits", "spend cap",
+                       "rate limit exceeded"),
+        # Not "stream disconnected", with which it also reports an answer that was filtered or too long.
+        unreachable=("experiencing high demand", "is at capacity", "error sending request", "stream closed before",
+                     "idle timeout waiting for", "error decoding response body", "websocket closed"),
+        # Of an unknown model, it prints only the provider's own sentence.
+        no_access=("To use Codex with your ChatGPT plan", "does not exist or you do not have access",
+                   "The requested model", "model is not supported", "Model not found", "model_not_found"),
+        no_key=("Missing environment variable",),
         tools=tools_of_codex,
+        tested=("codex 0.167.0", "codex 0.177.3"),
     ),
     "grok": Profile(
         start=("grok", "--output-format", "streaming-json", "--session-id", "{session}", "{arguments}",
@@ -121,5 +146,7 @@ PROFILES: Final[Mapping[str, Profile]] = {
         unreachable=("error sending request",),
         tools=lambda _: ("--allow", "MCPTool(recovery__*)"),
         setup="grok mcp add recovery -- recovery mcp",
+        stops={**STOPS, "cancelled": "has wanted a tool that it may not use. Allow it after `--`"},
+        tested=("grok 0.2.111", "grok 1.0.41"),
     ),
 }  # fmt: skip

@@ -81,6 +81,8 @@ def readable(event: Event) -> Iterator[str]:
             yield _action(item.get("type"), item)
         case "item.completed" if item.get("type") == "agent_message":
             yield f"{_text(item.get('text'))}\n"
+        case "tool_call":  # Grok
+            yield _action(event.get("toolName"), _object(event.get("rawInput")))
         case "tool":  # ACP
             yield _action(event.get("kind"), event)
         case "denied":

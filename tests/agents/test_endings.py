@@ -1,0 +1,137 @@
+"""What becomes of a task when its agent prints certain events. The agent here only prints them."""
+
+import json
+import os
+
+import pytest
+
+from recovery.agents.coding.acp import PROFILE
+from recovery.agents.coding.agent import AgentHandler
+from recovery.agents.coding.profiles import PROFILES
+from recovery.handlers import Failed
+from recovery.worker import Worker
+from tests.plugins.commands import ROOT
+
+HELLO = {"type": "available_commands", "tools": ["run_terminal_command"]}
+COMMAND = {"type": "tool_call", "toolName": "run_terminal_command", "rawInput": {"command": "npm test"}}
+OUTAGE = {"type": "error", "message": "API error (status 500 Internal Server Error)"}
+
+
+def text(data):
+    return {"type": "text", "data": data}
+
+
+def end(reason, **fields):
+    return {"type": "end", "stopReason": reason, "sessionId": "s-1", **fields}
+
+
+@pytest.fixture
+def queue(open_queue, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.chdir(tmp_path)
+    return open_queue(clock=None, principal="me", lease_seconds=60, backoff=0)
+
+
+@pytest.fixture
+def printing(queue, tmp_path):
+    """Returns the handler for an agent that prints these events, and notes each start in the file `starts`."""
+
+    def handler(name, *events, code=0):
+        (tmp_path / "events").write_text("".join(f"{json.dumps(event)}\n" for event in events))
+        (tmp_path / name).write_text(f"#!/bin/sh\necho started >> starts\ncat events\nexit {code}\n")
+        (tmp_path / name).chmod(0o700)
+        return AgentHandler(queue, name)
+
+    return handler
+
+
+def work(queue, handler, **options):
+    task_id = queue.send("default", {"prompt": "Fix it."}, **options).task_id
+    Worker(queue, handler).run(once=True)
+    return queue.task(task_id)
+
+
+def test_15_9_grok_answers_with_its_last_message_and_its_cost(queue, printing):
+    usage = {"input_tokens": 1, "cache_read_input_tokens": 20, "cache_creation_input_tokens": 300, "output_tokens": 4}
+    last = end("end_turn", usage=usage, total_cost_usd=0.25)
+    task = work(queue, printing("grok", HELLO, text("Let me see."), COMMAND, text("Fix"), text("ed."), last))
+    assert task.result == {"answer": "Fixed.", "tokens": 325, "cost_usd": 0.25}
+    assert "Let me see.\n[run_terminal_command] npm test\nFixed." in queue.logs(task.task_id).output
+
+
+@pytest.mark.parametrize("last", [end("max_tokens"), {"type": "error", "message": "It broke."}])
+def test_16_3_a_budget_binds_grok(queue, printing, last):
+    """Each run of its session reports its own cost, also one that fails."""
+    handler = printing("grok", HELLO, COMMAND, last | {"total_cost_usd": 0.25}, code=1)
+    task_id = work(queue, handler, budget_usd=0.5, max_attempts=9).task_id
+    Worker(queue, handler).run(drain=True)
+    task = queue.task(task_id)
+    assert (task.state, task.cost_usd, task.reason[:12]) == ("failed", 0.5, "budget spent")
+
+
+@pytest.mark.parametrize(
+    ("events", "state", "unknown_runs"),
+    [
+        ([HELLO, OUTAGE], "pending", 0),
+        ([{"type": "error", "message": "Not signed in. Run `grok login`"}], "pending", 0),
+        ([HELLO, COMMAND, OUTAGE], "failed", 1),
+        ([OUTAGE], "failed", 1),  # Grok 0.2 does not show its commands.
+    ],
+)
+def test_15_9_a_single_attempt_is_kept_if_grok_has_done_nothing(queue, printing, events, state, unknown_runs):
+    task = work(queue, printing("grok", *events, code=1), max_attempts=1)
+    assert (task.state, task.unknown_cost_runs) == (state, unknown_runs)
+
+
+@pytest.mark.parametrize(
+    ("events", "state", "words"),
+    [
+        ([end("refusal")], "failed", "has refused the task"),
+        ([end("Cancelled")], "pending", "Allow it after `--`"),
+        ([{"type": "max_turns_reached"}, end("cancelled")], "pending", "its limit of requests"),
+    ],
+)
+def test_15_9_grok_has_the_stop_reasons_of_acp(queue, printing, events, state, words):
+    task = work(queue, printing("grok", *events))
+    assert (task.state, task.attempts, words in (task.reason or task.last_error)) == (state, 1, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "last", "code", "words"),
+    [
+        ("grok", end("finished"), 0, "('finished')"),
+        ("grok", end("rate limit"), 1, "('rate limit')"),
+        ("claude", {"type": "result", "subtype": "paused", "result": "Soon."}, 0, "('paused')"),
+        ("codex", {"type": "turn.finished"}, 0, "(exit code 0, but no known last event)"),
+    ],
+)
+def test_15_10_an_unknown_ending_fails_the_task_at_once(queue, printing, name, last, code, words):
+    task = work(queue, printing(name, last, code=code))
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert task.reason.startswith(f"{name} has ended in a way that recovery does not know {words}")
+    assert ", ".join(PROFILES[name].tested) in task.reason
+
+
+@pytest.mark.parametrize("last", [end("finished"), {"type": "finished"}, end("refusal")])
+def test_15_10_a_worker_that_takes_the_run_over_does_not_repeat_it(queue, printing, tmp_path, last):
+    """The first attempt sees the end, but does not get to store it."""
+    handler = printing("grok", last)
+
+    def dies(payload, claim):
+        with pytest.raises(Failed):
+            handler(payload, claim)
+        raise OSError
+
+    task_id = work(queue, dies).task_id
+    Worker(queue, handler).run(once=True)
+    assert (queue.task(task_id).state, (tmp_path / "starts").read_text()) == ("failed", "started\n")
+    retry = queue.retry(task_id)
+    Worker(queue, printing("grok", text("Fixed."), end("end_turn"))).run(once=True)
+    assert queue.task(retry.task_id).result == {"answer": "Fixed."}
+
+
+def test_the_guide_names_the_releases_that_were_tested():
+    rows = (ROOT / "docs/integrations/agents.md").read_text().splitlines()
+    for name, version in (release.split() for profile in (*PROFILES.values(), PROFILE) for release in profile.tested):
+        assert any(row.startswith(f"| `{name}` |") and version in row for row in rows), (name, version)
