@@ -28,7 +28,7 @@ setup: $(STAMP) ## make .venv with all extras and tools; does nothing until pypr
 
 $(STAMP): $(BASE) requirements.lock
 	@echo "Installing requirements.lock into $(VENV)"
-	@$(BIN)/python -m pip install --quiet --require-hashes -r requirements.lock
+	@$(BIN)/python -m pip install --quiet --require-hashes --no-deps -r requirements.lock
 	@printf %s '$(CURDIR)' >$@
 
 # An environment that still runs is kept and brought up to the lock. Debian without python3-venv has the venv module but
@@ -132,7 +132,8 @@ COMPILE = $(or $(wildcard $(BIN)/uv),uv) pip compile pyproject.toml --no-emit-pa
   --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url --no-emit-find-links --quiet
 
 lock: ## remake both lock files from pyproject.toml (UPGRADE=1: take the newest of everything)
-	$(COMPILE) --all-extras --group dev $(if $(UPGRADE),--upgrade) --output-file requirements.lock
+	$(COMPILE) --all-extras --group dev $(if $(UPGRADE),--upgrade) --output-file requirements.lock \
+	  --no-emit-package openai-codex-cli-bin
 	$(COMPILE) --group build --constraints requirements.lock --output-file tools/requirements-base.lock
 
 wheel: setup ## build the wheel and the source archive into dist/

@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import groupby
 from pathlib import Path
@@ -20,9 +20,29 @@ HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(
 NUMBER_MAX: Final = 2**50
 NOT_STARTED: Final = "not_started"
 """The `error_code` of an agent that has failed before it got the prompt."""
+TASK_REFUSED: Final = "task_refused"
+"""The `error_code` of an error whose type says that the task is its cause, whatever its text."""
 STOP_REASONS: Final = ("end_turn", "max_tokens", "max_turn_requests", "refusal", "cancelled")
 """How a turn ends in the Agent Client Protocol, and with Grok."""
 GROK_NO_SESSION: Final = ("Not signed in", "Couldn't start session", "Couldn't initialize", "Couldn't create session")
+CODEX_ERRORS: Final = {
+    "usage_limit_reached": (
+        "usageLimitExceeded", "apiKeySpendLimitExceeded", "projectSpendLimitExceeded", "organizationSpendLimitExceeded",
+    ),
+    "rate_limited": ("rateLimitExceeded",),
+    "not_signed_in": ("unauthorized",),
+    "model_not_found": ("modelNotFound",),
+    "connection_failed": (
+        "serverOverloaded", "internalServerError", "flexUnavailable", "policyCapacityUnavailable",
+        "httpConnectionFailed", "responseStreamConnectionFailed", "responseStreamDisconnected",
+        "responseTooManyFailedAttempts",
+    ),
+    TASK_REFUSED: (
+        "contextWindowExceeded", "sessionBudgetExceeded", "cyberPolicy", "bioPolicy", "misalignmentPolicyViolation",
+        "tooManyDenials", "inferenceHookDenied",
+    ),
+}  # fmt: skip
+"""Each `error_code`, with the values of `codexErrorInfo` that mean it."""
 TOKEN_COUNTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens", "output_tokens")
 """Claude Code and Grok leave cached tokens out of `input_tokens`."""
 
@@ -123,6 +143,39 @@ def read_codex(log: Sequence[Event]) -> Report:
     return Report(_text(_last(items, "agent_message").get("text")), session, tokens(end.get("usage")))
 
 
+def read_codex_server(log: Sequence[Event]) -> Report:
+    """The events are those of `codex_client`. Its `turn.failed` has the status, and the server's own error."""
+    report, end = read_codex(log), _last(log, "turn.failed")
+    ending, info = _text(end.get("status")), _object(end.get("error")).get("codexErrorInfo")
+    kind, details = next(iter(_object(info).items()), (info, None))
+    status = int(_number(_object(details).get("httpStatusCode")) or 0)
+    code = next((code for code, kinds in CODEX_ERRORS.items() if kind in kinds), ending)
+    if _last(log, "error").get("stage") == "start":
+        code = NOT_STARTED
+    is_refused = status >= HTTPStatus.BAD_REQUEST  # Then the connection was fine, and the status says more.
+    return replace(
+        report,
+        status=status if is_refused else report.status,
+        error_code=ending if is_refused else code,
+        resets_at=_reset_of_codex(log) if code == "usage_limit_reached" else None,
+        denied_tools=_denied_kinds(log),
+        unknown_ending=_unknown(ending, ("failed", "interrupted")) if end else "",
+    )
+
+
+def _reset_of_codex(log: Sequence[Event]) -> float | None:
+    """An account has several limits, each with a short and a long window. Only those that are used up count."""
+    updates = [_object(event.get("limits")) for event in _of_type(log, "limits")]
+    windows = {
+        (_text(limits.get("limitId")), name): window
+        for limits in updates
+        for name in ("primary", "secondary")
+        if (window := _object(limits.get(name)))
+    }
+    full = [window for window in windows.values() if (_number(window.get("usedPercent")) or 0) >= 100]
+    return max(filter(None, (_number(window.get("resetsAt")) for window in full)), default=None)
+
+
 def read_grok(log: Sequence[Event]) -> Report:
     """Grok 0.2 writes `EndTurn` for `end_turn`. It prints neither `available_commands` nor the commands it runs."""
     end, last = _last(log, "end"), _last(log, "end", "error")
@@ -160,11 +213,15 @@ def read_acp(log: Sequence[Event]) -> Report:
         status=HTTPStatus.UNAUTHORIZED if failure.get("needs_sign_in") else _status(error),
         error_code=NOT_STARTED if failure.get("stage") == "start" else stop_reason,
         began=failure.get("stage") not in ("start", "load"),  # An agent need not report its tool calls.
-        denied_tools=tuple(sorted({_text(event.get("kind")) for event in _of_type(log, "denied")})),
+        denied_tools=_denied_kinds(log),
         lacks_our_tools=bool(end.get("lacks_our_tools")),
         has_ending=bool(end or failure),
         unknown_ending=_unknown(stop_reason, STOP_REASONS) if end else "",
     )
+
+
+def _denied_kinds(log: Sequence[Event]) -> tuple[str, ...]:
+    return tuple(sorted({_text(event.get("kind")) for event in _of_type(log, "denied")}))
 
 
 def _last_message(log: Sequence[Event]) -> str:

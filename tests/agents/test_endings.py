@@ -37,11 +37,11 @@ def queue(open_queue, tmp_path, monkeypatch):
 def printing(queue, tmp_path):
     """Returns the handler for an agent that prints these events, and notes each start in the file `starts`."""
 
-    def handler(name, *events, code=0):
+    def handler(name, *events, code=0, **options):
         (tmp_path / "events").write_text("".join(f"{json.dumps(event)}\n" for event in events))
         (tmp_path / name).write_text(f"#!/bin/sh\necho started >> starts\ncat events\nexit {code}\n")
         (tmp_path / name).chmod(0o700)
-        return AgentHandler(queue, name)
+        return AgentHandler(queue, name, **options)
 
     return handler
 
@@ -129,6 +129,12 @@ def test_15_10_a_worker_that_takes_the_run_over_does_not_repeat_it(queue, printi
     retry = queue.retry(task_id)
     Worker(queue, printing("grok", text("Fixed."), end("end_turn"))).run(once=True)
     assert queue.task(retry.task_id).result == {"answer": "Fixed."}
+
+
+def test_an_answer_of_grok_without_our_tools_gets_a_warning(queue, printing, caplog):
+    """The text also stands in for the output of `grok mcp list`."""
+    assert work(queue, printing("grok", text("recovery"), end("end_turn"), sends_to=["review"])).state == "done"
+    assert "before it had our tools" in caplog.text
 
 
 def test_the_guide_names_the_releases_that_were_tested():

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from recovery.agents.coding import acp
+from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.agent import result_of
 from recovery.agents.coding.failures import obstacle
 from recovery.agents.coding.profiles import PROFILES, events
@@ -94,6 +94,50 @@ def test_the_pause_lasts_until_the_limit_is_reset(status, reset_in, seconds):
     assert pause.seconds == (seconds and pytest.approx(seconds, rel=0.01))
 
 
+def pause_for_type(info, message="No.", limits=()):
+    log = [{"type": "turn.failed", "status": "failed", "error": {"message": message, "codexErrorInfo": info}}]
+    profile = codex_server.profile([])
+    return obstacle("codex", profile.read(log + [{"type": "limits", "limits": one} for one in limits]), "", profile)
+
+
+@pytest.mark.parametrize(
+    ("info", "message", "words"),
+    [
+        ("rateLimitExceeded", "No.", "limit"),
+        ("projectSpendLimitExceeded", "No.", "limit"),
+        ("unauthorized", "No.", "not signed in"),
+        ("modelNotFound", "No.", "model's name"),
+        ("serverOverloaded", "No.", "no answer"),
+        ({"httpConnectionFailed": {"httpStatusCode": None}}, "No.", "network"),
+        ({"responseTooManyFailedAttempts": {"httpStatusCode": 429}}, "No.", "limit"),
+        ({"httpConnectionFailed": {"httpStatusCode": 413}}, "No.", None),
+        ("other", "stream disconnected before completion: stream closed before response.completed", "network"),
+        ("other", "Missing environment variable: `KEY`.", "has no key"),
+        ("contextWindowExceeded", "This is over your usage limit.", None),
+        ([{}], "No.", None),
+    ],
+)
+def test_15_13_the_type_of_an_error_decides(info, message, words):
+    pause = pause_for_type(info, message)
+    assert pause is None if words is None else words in str(pause)
+
+
+@pytest.mark.parametrize(
+    ("info", "used", "seconds"),
+    [
+        ("usageLimitExceeded", (100, 40), 9_000),
+        ("usageLimitExceeded", (100, 100), 90_000),
+        ("usageLimitExceeded", (40, 40), None),
+        ("rateLimitExceeded", (100, 100), None),
+    ],
+)
+def test_15_13_only_a_window_that_is_used_up_sets_the_pause(info, used, seconds):
+    primary = {"usedPercent": used[0], "resetsAt": time.time() + 9_000}
+    secondary = {"usedPercent": used[1], "resetsAt": time.time() + 90_000}
+    pause = pause_for_type(info, limits=[{"primary": primary, "secondary": secondary}, {"primary": None}])
+    assert pause.seconds == (seconds and pytest.approx(seconds, rel=0.01))
+
+
 ODD = [None, True, -1, 1e999, float("nan"), 10**400, "", "--flag", "\ud83d", "\0", [], [[]], [None], {}, {"type": []}]
 
 
@@ -113,15 +157,19 @@ def test_any_output_gives_a_report_that_can_be_stored():
     samples = events("\n".join(texts))
     samples += [{"type": "result", "permission_denials": [{"tool_name": "Bash"}]}]
     samples += [{"type": "system", "subtype": "init", "mcp_servers": [{"name": "recovery", "status": "failed"}]}]
+    failure = {"message": "No.", "codexErrorInfo": {"httpConnectionFailed": {"httpStatusCode": 503}}}
+    samples += [{"type": "turn.failed", "status": "failed", "error": failure}]
+    samples += [{"type": "turn.failed", "status": "failed", "error": {"codexErrorInfo": "usageLimitExceeded"}}]
+    samples += [{"type": "limits", "limits": {"limitId": "codex", "primary": {"usedPercent": 100, "resetsAt": 1}}}]
     for _ in range(500):
         lines = [json.dumps(damaged(event, chance)).encode() for event in chance.sample(samples, 8)]
         lines += [b"{" + chance.randbytes(20), lines[0][: chance.randrange(40)], b'{"a":' + b"[" * 2_000]
         output = b"\n".join(chance.sample(lines, 9)).decode(errors="replace")
-        for name, profile in PROFILES.items():
+        for name, profile in {**PROFILES, "codex-server": codex_server.profile([])}.items():
             report = profile.read(events(output))
             assert json.dumps([result_of(report), report.error], allow_nan=False, ensure_ascii=False).encode()
             assert report.session is None or report.session.isalnum()
-            pause = obstacle(name, report, output)
+            pause = obstacle(name, report, output, profile)
             assert pause is None or str(pause).startswith(name)
 
 

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from recovery import Queue
-from tools.hosts import costs, model, waiting
+from tools.hosts import codex_server, costs, model, waiting
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / ".hosts"
@@ -49,6 +49,8 @@ class Host:
     arguments: tuple[str, ...]
     """Its user's permission to run commands, or with ACP its command."""
     acp_options: tuple[str, ...] = ()
+    agent: str | None = None
+    """Its name for `--agent`, unless that is `acp` or the program's own."""
     adapter: str | None = None
     """The npm package by which it speaks ACP."""
 
@@ -82,6 +84,7 @@ HOSTS = {
 }  # fmt: skip
 ALLOW = ("--allow", "execute")
 HOSTS |= {
+    "codex-server": replace(HOSTS["codex"], agent="codex-server"),
     "claude-acp": replace(
         HOSTS["claude"],
         arguments=("claude-agent-acp",),
@@ -226,7 +229,7 @@ class Trial:
             "--as",
             "coder",
             "--agent",
-            *(("acp", *self.host.acp_options) if self.host.acp_options else (self.name,)),
+            *(("acp", *self.host.acp_options) if self.host.acp_options else (self.host.agent or self.name,)),
             "--lease-seconds",
             "3",
             *options,
@@ -236,6 +239,9 @@ class Trial:
 
     def send(self, *steps: dict[str, Any], **options: Any) -> str:
         """Send a script, and return the id of its task."""
+        if not self.host.acp_options:  # Grok 1.0 begins without slow tools, and tells its model to wait for them.
+            wait = self.host.run('until test -e "$RECOVERY_RUN/tools-listed"; do sleep 0.1; done; sleep 1')
+            steps = tuple(one for step in steps for one in ([wait, step] if step.get("call") == "use_tool" else [step]))
         return self.queue.send("default", {"prompt": f"SCRIPT {json.dumps(steps)}"}, **options).task_id
 
     def task(self, task_id: str) -> dict[str, Any]:
@@ -323,7 +329,7 @@ def checked(check: Callable[..., str], *arguments: Any, **options: Any) -> str:
 def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if not installed:
-        return name, release, "NO: it could not be installed", "", "", "", "", "", ""
+        return name, release, "NO: it could not be installed", "", "", "", "", "", "", ""
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     trial = Trial(name, installed, model.start(), folder)
     answers = checked(trial.answers)  # This also measures a turn, so that the kills are spread over one.
@@ -331,6 +337,7 @@ def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[
     versions = f"{release}: {', '.join(map(version_of, installed))}"
     row = (name, versions, answers, checked(trial.hands_on), checked(trial.spares_the_task), *killed)
     row += (checked(waiting.waits, trial), checked(costs.counts, trial))
+    row += (checked(codex_server.obeys, trial) if trial.host.agent else "",)
     trial.queue.close()
     if not any(cell.startswith("NO: ") for cell in row):  # Otherwise the runs show why.
         shutil.rmtree(folder, ignore_errors=True)
@@ -347,7 +354,7 @@ def main() -> int:
     releases = [options.release] if options.release else RELEASES
     trials = [(name, release, install(HOSTS[name], release)) for name in options.names for release in releases]
     header = ("", "release", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
-    header += ("calls, asks, continues", "cost")
+    header += ("calls, asks, continues", "cost", "approvals, cancel, reset time")
     is_broken = False
     with ThreadPoolExecutor(3) as pool:  # They mostly wait.
         rows = pool.map(lambda trial: tried(*trial, options.rounds), trials)

@@ -14,7 +14,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from recovery.agents.coding.acp import choose_agent
+from recovery.agents.coding.acp import TOOLS_LISTED
+from recovery.agents.coding.choice import choose_agent
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
@@ -51,6 +52,7 @@ from recovery.queue import Queue
 from recovery.repositories.tasks.continuations import earlier_ids
 from recovery.storage.database import url_of
 from recovery.storage.settings import make_data_folder
+from recovery.worker.loop import logger
 
 __all__ = ["AGAIN", "REQUEST", "AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
 
@@ -67,6 +69,9 @@ class AgentHandler:
 
     With the agent `acp`, `arguments` is the command of any agent that speaks the Agent Client Protocol. It gets
     permission for the kinds of tools in `allow`, and works in the session mode `mode`.
+
+    With `codex-server`, `arguments` are those of `codex app-server`. Its requests to run a command or to change a file
+    are refused, unless `allow` has `execute` or `edit`.
     """
 
     def __init__(
@@ -197,6 +202,10 @@ class AgentHandler:
         if (session := _session_of(report, run)) is not None:
             conversation.record(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
+        if self._has_tools and self._profile.setup and report.answer is not None and not (run / TOOLS_LISTED).exists():
+            # Grok 1.0 waits only two seconds for them. A quick answer may be good all the same.
+            warning = "Warning: %s has answered task %s before it had our tools. Check that `recovery mcp` runs."
+            logger.warning(warning, self._name, claim.task_id[:12])
         if report.has_reached_budget:
             raise spending.stop_at_budget(run, report)
         if steps.is_noted() and not has_refused(run):
@@ -272,7 +281,9 @@ class AgentHandler:
             return no_tools(self._name, report)
         if report.answer is not None:
             return Failed("The agent has ended, but a task that it sent was not stored.") if has_refused(run) else None
-        end = read_end(run) if (run / "end.json").exists() else {"why": "the program was killed"}
+        if not (run / "end.json").exists():
+            return Failed("the program was killed")
+        end = read_end(run)
         if end["why"] is None and end["code"] >= 0 and not end.get("was_signalled"):
             if end["code"] == 0 and not report.has_ending:
                 return unknown_ending(self._name, report, run, self._profile)

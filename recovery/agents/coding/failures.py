@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from recovery.agents.coding.profiles import PROFILES, Profile
-from recovery.agents.reports import NOT_STARTED, Report, events, last_error
+from recovery.agents.reports import NOT_STARTED, TASK_REFUSED, Report, events, last_error
 from recovery.handlers import Failed, Postponed
 
 LIMIT_SECONDS: Final = (60.0, 691_200.0)
@@ -28,21 +28,23 @@ WRONG_ARGUMENTS: Final = (
 def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
     """Return the pause if no task could have been done, else None. `output` is all that the agent has printed."""
     profile, status = profile or PROFILES[name], report.status or 0
-    words = report.error or _plain_lines(output)
+    words, code = report.error or _plain_lines(output), report.error_code
+    if code == TASK_REFUSED:
+        return None
     is_refused = status in (HTTPStatus.PAYMENT_REQUIRED, HTTPStatus.TOO_MANY_REQUESTS)
-    if is_refused or report.error_code == "usage_limit_reached" or _has_any(words, profile.limit_reached):
+    if is_refused or code in ("usage_limit_reached", "rate_limited") or _has_any(words, profile.limit_reached):
         return _limit_reached(name, report)
-    if status == HTTPStatus.UNAUTHORIZED or _has_any(words, profile.not_signed_in):
+    if status == HTTPStatus.UNAUTHORIZED or code == "not_signed_in" or _has_any(words, profile.not_signed_in):
         reason = "is not signed in. Start it once in a terminal, and sign in."
     elif status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
         reason = f"has no access to its model (HTTP {status}). Check its account and the model's name."
-    elif _has_any(words, profile.no_access):
+    elif code == "model_not_found" or _has_any(words, profile.no_access):
         reason = "has no access to its model. Check its account's plan and the model's name."
     elif _has_any(words, profile.no_key):
         reason = "has no key for its model. Give the worker the variable that the agent's configuration names."
     elif status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         reason = f"gets no answer from its model (HTTP {status})."
-    elif report.error_code == "connection_failed" or _has_any(words, profile.unreachable):
+    elif code == "connection_failed" or _has_any(words, profile.unreachable):
         reason = "gets no answer from its model. Check the network and the provider's status."
     elif _has_any(words, NO_TOOLS):
         return no_tools(name, report)

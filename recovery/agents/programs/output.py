@@ -87,8 +87,10 @@ def readable(event: Event) -> Iterator[str]:
             yield _action(event.get("kind"), event)
         case "denied":
             yield _action("denied", event)
+        case "retrying":  # Codex App Server
+            yield f"Error: {_text(event.get('message'))}\n"
         case "error" | "turn.failed":
-            yield f"Error: {last_error([event])}\n"
+            yield f"Error: {last_error([event]) or _text(event.get('status'))}\n"
 
 
 def _action(tool: object, details: Event) -> str:

@@ -12,8 +12,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from recovery import Queue, handlers
-from recovery.agents.coding.acp import KINDS, choose_agent
+from recovery.agents.coding.acp import KINDS
 from recovery.agents.coding.agent import AgentHandler
+from recovery.agents.coding.choice import choose_agent
 from recovery.agents.coding.places import checked_repository
 from recovery.agents.command import CommandHandler
 from recovery.agents.programs.pipeline import handing_on
@@ -71,12 +72,18 @@ Reload = Annotated[bool, typer.Option("--reload", help="Restart when your code c
 AgentName = Annotated[
     str | None,
     typer.Option(
-        "--agent", metavar="NAME", help="Start claude, codex or grok for each task. acp: the ACP agent after --."
+        "--agent",
+        metavar="NAME",
+        help="Start claude, codex, codex-server or grok for each task. acp: the ACP agent after --.",
     ),
 ]
 AllowedKinds = Annotated[
     list[str] | None,
-    typer.Option("--allow", metavar="KINDS", help=f"What an ACP agent gets permission for: {', '.join(KINDS)}."),
+    typer.Option(
+        "--allow",
+        metavar="KINDS",
+        help=f"What an ACP agent gets permission for: {', '.join(KINDS)}. With codex-server: edit, execute.",
+    ),
 ]
 Mode = Annotated[str | None, typer.Option("--mode", metavar="NAME", help="The session mode of an ACP agent.")]
 Instructions = Annotated[
@@ -237,7 +244,8 @@ class WorkOptions(Options):
                 "ask", "--ask is for --agent. A script runs `recovery ask`, and a function calls task.ask."
             )
         if self.agent is None and (self.allow or self.mode):
-            yield UsageError("allow" if self.allow else "mode", "--allow and --mode need --agent acp.")
+            reason = "--allow and --mode need --agent acp. --allow also works with --agent codex-server."
+            yield UsageError("allow" if self.allow else "mode", reason)
         if self.approval_valid is not None and self.approval is None and not self.app:
             yield UsageError("approval_valid", "--approval-valid needs --approval.")
         if self.agent is not None and self.slots > 1 and self.worktree is None:

@@ -1,0 +1,209 @@
+"""Run one turn on Codex App Server: `python codex_client.py [OPTIONS] -- codex app-server ARGUMENTS`.
+
+Like `acp_client`, it runs under the supervisor, reads the prompt from standard input, and imports nothing of
+`recovery`. It prints the events of `codex exec --json`, with the additions that `reports.read_codex_server` reads.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from openai_codex.client import CodexClient, CodexConfig
+from openai_codex.errors import CodexError, JsonRpcError
+from openai_codex.models import Notification, UnknownNotification
+from pydantic import BaseModel, ValidationError
+
+POLL_SECONDS: Final = 0.05
+START_SECONDS: Final = 120.0
+"""How long the server may take to open a thread."""
+EXIT_SECONDS: Final = 2.0
+"""How long it may take to end an interrupted turn, or to close its output."""
+NO_SESSION: Final = "The thread cannot be resumed"
+"""As in the profile, which then starts a new thread."""
+APPROVALS: Final = {"item/commandExecution/requestApproval": "execute", "item/fileChange/requestApproval": "edit"}
+"""The kind that `--allow` has to name for each."""
+REFUSALS: Final[dict[str, dict[str, Any]]] = {
+    "item/permissions/requestApproval": {"permissions": {}},
+    "item/tool/requestUserInput": {"answers": {}},
+    "mcpServer/elicitation/request": {"action": "decline"},
+}
+ITEM_TYPES: Final = {"agentMessage": "agent_message", "commandExecution": "command_execution"}
+PRINTING: Final = threading.Lock()
+
+
+class Thread(BaseModel):
+    """All that is needed of a thread. The library's own model would refuse the new values of a later server."""
+
+    id: str
+
+
+class Opened(BaseModel):
+    """The answer to `thread/start` and `thread/resume`."""
+
+    thread: Thread
+
+
+class Turn:
+    """Opens a thread, and runs one turn. The library's calls block, so each kind has a thread of its own."""
+
+    def __init__(self, options: argparse.Namespace, command: list[str]) -> None:
+        self._options = options
+        config = CodexConfig(
+            launch_args_override=tuple(command), client_name="recovery", client_title="recovery", experimental_api=False
+        )
+        self._client = CodexClient(config, approval_handler=self._answer)  # Its default accepts everything.
+        self._stage, self._is_cancelled, self._is_completed = "start", False, False
+        self._ids: tuple[str, str] | None = None
+
+    def run(self, prompt: str) -> int:
+        """Return the exit code. SIGTERM interrupts the turn."""
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: setattr(self, "_is_cancelled", True))
+        limits, talk = in_background(self._report_limits), in_background(lambda: self._talk(prompt))
+        until = time.monotonic() + START_SECONDS
+        while talk.is_alive() and not self._is_cancelled:
+            if self._stage != "turn" and time.monotonic() > until:
+                emit("error", stage="start", message=f"it has not answered within {START_SECONDS:g} seconds")
+                return 1
+            talk.join(POLL_SECONDS)
+        if self._is_cancelled and self._ids is not None:
+            in_background(self._interrupt)
+            talk.join(EXIT_SECONDS)
+        with suppress(OSError):
+            self._client.close()  # Until then, the commands of an interrupted turn go on.
+        if self._is_cancelled:
+            return 128 + signal.SIGTERM
+        limits.join(EXIT_SECONDS if self._stage == "turn" else 0)
+        return 0 if self._is_completed else 1
+
+    def _talk(self, prompt: str) -> None:
+        try:
+            thread = self._open_thread()
+            emit("thread.started", thread_id=thread)
+            self._stage = "turn"
+            turn = self._client.turn_start(thread, prompt).turn.id
+            self._ids = thread, turn
+            self._follow(turn)
+        except JsonRpcError as error:
+            # A new thread would lack the same MCP server, and the conversation would be lost for nothing.
+            is_gone = self._stage == "load" and "MCP server" not in error.message
+            self._fail(f"{NO_SESSION}: {error.message}" if is_gone else error.message)
+        except ValidationError as error:
+            if self._stage == "turn":  # It may be running.
+                emit("turn.failed", status=f"an invalid {error.title}")
+            else:
+                self._fail(f"it has sent an invalid {error.title}")
+        except (CodexError, OSError) as error:
+            errors = str(error).rpartition("stderr_tail=")[2].strip()
+            sys.stderr.write(f"{errors}\n")
+            self._fail("its server has ended" + (f": {errors}" if errors and self._stage != "turn" else ""))
+
+    def _fail(self, message: str) -> None:
+        emit("error", stage="turn" if self._stage == "turn" else "start", message=message)
+
+    def _open_thread(self) -> str:
+        self._client.start()
+        self._client.initialize()
+        # By default, a second model may grant approvals in our place.
+        method, setup = "thread/start", {"approvalsReviewer": "user"}
+        if self._options.session is not None:
+            # A new thread is in the server's folder anyway. Naming that would mark it as trusted in config.toml.
+            setup |= {"threadId": self._options.session, "cwd": str(Path.cwd())}
+            method, self._stage = "thread/resume", "load"
+        opened: Opened = self._client.request(method, {**setup}, response_model=Opened)
+        return opened.thread.id
+
+    def _follow(self, turn: str) -> None:
+        usage = None
+        while True:
+            notification = self._client.next_turn_notification(turn)
+            match notification.method, parameters_of(notification):
+                case "item/started" | "item/completed" as method, {"item": {"type": str(kind)} as item}:
+                    report_item(method, kind, item)
+                case "thread/tokenUsage/updated", {"tokenUsage": {"total": dict(total)}}:
+                    usage = {"input_tokens": total.get("inputTokens"), "output_tokens": total.get("outputTokens")}
+                case "error", {"willRetry": True, "error": {"message": message}}:
+                    emit("retrying", message=message)
+                case "turn/completed", {"turn": {"status": "completed"}}:
+                    self._is_completed = True
+                    return emit("turn.completed", usage=usage)
+                case "turn/completed", parameters:
+                    ended = parameters.get("turn", {})
+                    return emit("turn.failed", status=ended.get("status"), error=ended.get("error"))
+
+    def _report_limits(self) -> None:
+        """They belong to no turn, and so may be printed after its end."""
+        with suppress(CodexError, OSError, ValueError):
+            while notification := self._client.next_notification():
+                if notification.method == "account/rateLimits/updated":
+                    emit("limits", limits=parameters_of(notification).get("rateLimits"))
+
+    def _interrupt(self) -> None:
+        with suppress(CodexError, OSError):  # The turn has just ended.
+            if self._ids is not None:
+                self._client.turn_interrupt(*self._ids)
+
+    def _answer(self, method: str, parameters: dict[str, Any] | None) -> dict[str, Any]:
+        """Accept only for once, and refuse every request that `--allow` cannot name."""
+        kind, asked = APPROVALS.get(method, "other"), parameters or {}
+        if kind in self._options.allow and not self._is_cancelled:
+            return {"decision": "accept"}
+        emit("denied", kind=kind, title=asked.get("command") or asked.get("reason") or asked.get("serverName") or kind)
+        return REFUSALS.get(method, {"decision": "decline"})
+
+
+def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
+    """Print what the agent says, and which tools it starts. What they return is left out."""
+    if kind == "agentMessage":
+        if method == "item/completed":
+            emit("item.completed", item={"type": ITEM_TYPES[kind], "text": item.get("text")})
+    elif method == "item/started" and kind != "userMessage":
+        subject = {name: item[name] for name in ("command", "tool", "query", "path") if name in item}
+        emit("item.started", item={"type": ITEM_TYPES.get(kind, kind), **subject})
+
+
+def parameters_of(notification: Notification) -> dict[str, Any]:
+    """Return a notification as the server has sent it, whether or not the library knows its form."""
+    payload = notification.payload
+    if isinstance(payload, UnknownNotification):
+        return dict(payload.params)
+    return dict(payload.model_dump(mode="json", by_alias=True, warnings=False))
+
+
+def in_background(function: Callable[[], None]) -> threading.Thread:
+    """Start a thread."""
+    thread = threading.Thread(target=function, daemon=True)
+    thread.start()
+    return thread
+
+
+def emit(event_type: str, **fields: Any) -> None:
+    """Print an event."""
+    with PRINTING:
+        print(json.dumps({"type": event_type, **fields}), flush=True)  # noqa: T201 - this is a program
+
+
+def main() -> NoReturn:
+    """Start the server, and run the turn."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--session", help="the thread to resume")
+    parser.add_argument("--allow", action="append", default=[], help="a kind of approval that is given")
+    split = sys.argv.index("--")
+    turn = Turn(parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :])
+    code = turn.run(sys.stdin.buffer.read().decode())
+    with PRINTING:
+        os._exit(code)  # The supervisor ends what still runs.
+
+
+if __name__ == "__main__":
+    main()
