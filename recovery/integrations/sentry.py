@@ -17,7 +17,8 @@ def attempt_scope() -> Iterator[None]:
     """Keep the user, tags and breadcrumbs that a handler sets away from all other attempts."""
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
-        scope.set_tags(_tags(current_claim()))
+        for name, value in _tags(current_claim()).items():
+            scope.set_tag(name, value)
         yield
 
 

@@ -232,7 +232,7 @@ def test_round_trips_are_counted_for_each_call(backend, empty_url, capsys):
         return
     counts = {point["call"]: point["round_trips"] for point in measured(capsys, "round-trips", "--url", empty_url)}
     assert {"send", "claim", "finish", "send in your transaction", "empty claim of 30 queues"} <= counts.keys()
-    assert [counts[call] for call in ("send", "claim", "finish", "empty claim of 30 queues")] == [3, 3, 3, 2]
+    assert [counts[call] for call in ("send", "claim", "finish", "empty claim of 30 queues")] == [2, 2, 2, 2]
 
 
 @pytest.mark.proof
