@@ -16,6 +16,7 @@ CONTRACT = Path(__file__).with_name("contract")
 LONGEST = (
     "test_versions.py",
     "test_long_paths.py",
+    "test_settings.py",
     "test_faults.py",
     "test_container.py",
     "test_docs.py",

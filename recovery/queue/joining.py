@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -12,7 +13,7 @@ from recovery.errors import Misconfigured, SchemaMismatch
 from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.methods import Methods
 from recovery.storage.backends import backend_of, is_in_memory
-from recovery.storage.database import check_schema
+from recovery.storage.database import check_schema, stored_revision
 from recovery.storage.log import warn_once
 from recovery.storage.sessions import is_instance, savepoints_of
 from recovery.storage.settings import Settings
@@ -35,11 +36,12 @@ def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> M
 
 
 class CallerCheck:
-    """Compares the database of a caller's connection with that of the queue, once for each engine."""
+    """Compares the database of a caller's connection with that of the queue, once for each engine and search path."""
 
     def __init__(self, transactions: Transactions) -> None:
         self._own = transactions
         self._is_same: WeakKeyDictionary[sa.Dialect, bool] = WeakKeyDictionary()
+        self._paths: WeakKeyDictionary[sa.Dialect, set[str]] = WeakKeyDictionary()
 
     def __call__(self, runner: Savepoints) -> None:
         """Warn if the caller's database is not the queue's. If the queue is not checked yet, check the tables in it."""
@@ -50,15 +52,19 @@ class CallerCheck:
         is_new = is_same is None
         if is_new and not (is_same := runner.read(lambda connection: is_same_database(connection, self._own))):
             warn_once(self._explain_other(runner))
-        runner.has_tables_elsewhere = is_checked or not is_same
-        if is_new and not is_checked:
+        # A search path for each tenant leads to tables that neither the queue nor an earlier caller has checked.
+        path = "" if runner.settings.tables.schema else runner.caller.search_path
+        paths = self._paths.setdefault(dialect, set())
+        if path not in paths and (not is_checked or (path and runner.read(partial(_has_tables, runner.settings)))):
             try:
                 runner.read(lambda connection: check_schema(connection, runner.settings.tables))
             except SchemaMismatch as error:
                 is_elsewhere = not is_same and not is_in_memory(runner.connection.engine.url)
                 reason = self._explain_other(runner) if is_elsewhere else runner.explain_missing()
                 raise SchemaMismatch(reason or str(error)) from error.__cause__
+        runner.has_tables_elsewhere = is_checked or not is_same
         self._is_same[dialect] = bool(is_same)
+        paths.add(path)
 
     def _explain_other(self, runner: Savepoints) -> str:
         callers, own = without_secrets(runner.connection.engine.url), without_secrets(self._own.engine.url)
@@ -67,6 +73,10 @@ class CallerCheck:
             "queue's workers will not see what is sent there. Open the queue with the URL of your engine, engine.url, "
             "and give the workers the same."
         )
+
+
+def _has_tables(settings: Settings, connection: sa.Connection) -> bool:
+    return stored_revision(connection, settings.tables) is not None
 
 
 def is_same_database(connection: sa.Connection, transactions: Transactions) -> bool:

@@ -14,7 +14,7 @@ from urllib3.exceptions import InvalidHeader, LocationValueError
 from urllib3.util import Url, parse_url
 
 from recovery.errors import Misconfigured
-from recovery.storage.transactions import reset_after_fork
+from recovery.storage.forks import abandon, notice_fork, reset_after_fork
 
 IDLE_CONNECTIONS_MAX: Final = 256
 RETRY_AFTER_SECONDS_MAX: Final = 21_600.0
@@ -28,8 +28,6 @@ SOCKET_OPTIONS: Final = [
         if hasattr(socket, name)
     ),
 ]
-_inherited: list[urllib3.PoolManager] = []
-"""Pools of the parent process. Closing one takes a lock that a thread may have held at the fork."""
 
 
 class Connections:
@@ -65,6 +63,7 @@ class Connections:
         reads: bool = True,
     ) -> urllib3.BaseHTTPResponse:
         """Send a request, and read the whole answer, or without `reads` its head. Raises the errors of urllib3."""
+        notice_fork()
         url = self._base_url + path
         return self._pools.urlopen(
             method, url, redirect=False, body=data, headers=headers, timeout=answer_seconds, preload_content=reads
@@ -72,11 +71,12 @@ class Connections:
 
     def close(self) -> None:
         """Close idle connections now, and the others when their requests end."""
+        notice_fork()
         self._pools.connection_from_url(self._base_url).close()
 
     def reset(self) -> None:
         """In a forked child: leave the parent's connections alone, and open new ones."""
-        _inherited.append(self._pools)
+        abandon(self._pools)  # To close one takes a lock that a thread may have held at the fork.
         self._pools = self._new_pools()
 
 

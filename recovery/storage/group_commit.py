@@ -13,7 +13,7 @@ from queue import Empty, SimpleQueue
 from typing import Final, Generic, TypeVar
 
 from recovery.errors import CommitUnknown, RecoveryError, settles_doubt
-from recovery.storage.transactions import reset_after_fork
+from recovery.storage.forks import notice_fork, reset_after_fork
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -66,6 +66,7 @@ class GroupCommit(Generic[T, R]):
 
     def __call__(self, item: T) -> R:
         """Make a call, alone or together with others."""
+        notice_fork()
         call: _Call[T, R] = _Call(item)
         with self._lock:
             is_first, self._is_busy = not self._is_busy, True

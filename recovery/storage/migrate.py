@@ -17,7 +17,7 @@ import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured, RecoveryError, SchemaMismatch, StatementFailed
 from recovery.storage import backends
-from recovery.storage.backends.base import is_autocommit
+from recovery.storage.backends.base import DEPENDENT_OBJECTS, is_autocommit
 from recovery.storage.backends.postgresql.migrations import (
     SPLIT,
     WAIT_SECONDS,
@@ -32,7 +32,6 @@ from recovery.storage.transactions import Transactions
 
 log = logging.getLogger("recovery")
 
-DEPENDENT_OBJECTS: Final = "2BP01"
 UNDEFINED_TABLE: Final = "42P01"
 NAME_TAKEN: Final = (
     "The database already has a table or index with a name that recovery needs. Choose a table_prefix or, on "
@@ -230,8 +229,7 @@ def _explained(error: BaseException) -> RecoveryError | None:
         return Misconfigured(NAME_TAKEN)
     state = backends.sqlstate(error)
     if state == DEPENDENT_OBJECTS:
-        details = getattr(backends.original(error), "diag", None)  # asyncpg has none.
-        reason = getattr(details, "message_detail", "something of yours depends on it")
+        reason = backends.reported(error, "message_detail") or "something of yours depends on it"
         return Misconfigured(
             f"The upgrade has to replace a table, but {reason}. Drop that, upgrade, and create it again. "
             "Nothing was changed."

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import select
 import socket
 import threading
@@ -24,6 +23,7 @@ import sqlalchemy as sa
 from recovery.model.traces import untraced
 from recovery.storage.backends import backend_of
 from recovery.storage.backends.base import Changes, Listener
+from recovery.storage.forks import abandon, call_after_fork, notice_fork
 
 LINGER_SECONDS: Final = 2.0
 """How long the connection stays open after the last watch, for the next one."""
@@ -216,13 +216,12 @@ def _wake(watches: Sequence[Watch]) -> None:
 
 _lock = threading.RLock()
 _watchers: dict[sa.URL, _Watcher] = {}
-_abandoned: list[_Watcher] = []
-"""Those of the parent process. They are kept, because deleting them would close the parent's connections."""
 
 
 @contextmanager
 def watching(engine: sa.Engine, watches: Sequence[Watch]) -> Iterator[None]:
     """Keep watches while the block runs. Entering and leaving it never wait for the database."""
+    notice_fork()
     with _lock:
         watcher = _watchers.get(engine.url)
         if watcher is None or not watcher.thread.is_alive():
@@ -238,6 +237,7 @@ def watching(engine: sa.Engine, watches: Sequence[Watch]) -> Iterator[None]:
 
 def close_if_unused(engine: sa.Engine) -> None:
     """Close the listening connection of a database now, unless something in this process still watches it."""
+    notice_fork()
     with _lock:
         watcher = _watchers.get(engine.url)
         if watcher is None or watcher.topics:
@@ -251,8 +251,8 @@ def _reset() -> None:
     """In a forked child, the threads and their watches belong to the parent."""
     global _lock
     _lock = threading.RLock()
-    _abandoned.extend(_watchers.values())
+    abandon(list(_watchers.values()))
     _watchers.clear()
 
 
-os.register_at_fork(after_in_child=_reset)
+call_after_fork(_reset)

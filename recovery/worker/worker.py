@@ -25,6 +25,8 @@ from recovery.model.validation import checked_int, checked_names
 from recovery.model.workflows.approvals import check_guard
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
+from recovery.storage.greenlets import is_patched
+from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
 from recovery.worker.execution.attempt import INTERRUPT, Ending, Interruption, Outcome, Stuck
@@ -43,6 +45,10 @@ NOTE_SECONDS: Final = 60.0
 """How often the service notes a client that only claims."""
 LAST_HOOKS_SECONDS: Final = 1.5
 """After the grace and the time that a handler has to end, the parent process waits only a little longer."""
+HALF_PATCHED: Final = (
+    "gevent has patched queue but not threading, so the threads of a worker cannot wake each other. Call "
+    "monkey.patch_all(thread=False, queue=False)."
+)
 
 
 class Worker(FormerWorkerMethods):
@@ -144,6 +150,10 @@ class Worker(FormerWorkerMethods):
         has_hooks = self.app.start_hooks or self.app.stop_hooks
         if _has_running_loop() and (has_hooks or not is_inline):
             raise Misconfigured("An event loop is running here. Use: await worker.run_async()")
+        if is_patched("queue") and not is_patched("threading"):
+            if not is_inline:
+                raise Misconfigured(HALF_PATCHED)
+            warn_once(HALF_PATCHED)  # Only steps and checks before a handler need another thread.
         with _own_event_loop() as loop, _interruptible():
             if has_hooks:
                 run_to_end(loop, self._start_hooks())

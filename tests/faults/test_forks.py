@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import threading
 from functools import partial
 
@@ -78,3 +80,63 @@ def test_9_5_a_fork_while_other_threads_write(queue):
         for thread in threads:
             thread.join()
     assert queue.counts().received == len(set(acknowledged)) + FORKS
+
+
+IN_C = """
+import ctypes, os, sys
+import recovery
+
+sys.setswitchinterval(100)  # No other thread is asking for the interpreter at the fork.
+url, fork = sys.argv[1], ctypes.PyDLL(None).fork
+queue = recovery.Queue.open(url, principal="shop")
+"""
+FIRST_USE = """
+import threading
+
+def driver():
+    with engine.connect() as connection:
+        return connection.connection.driver_connection
+
+def use(way):
+    if way == "engine":
+        assert driver() is not parents
+    elif way == "threads":
+        threads = [threading.Thread(target=queue.send, args=("default", {})) for _ in range(4)]
+        [thread.start() for thread in threads]
+        [thread.join() for thread in threads]
+        assert driver() is not parents
+    queue.close()
+
+engine = queue.engine
+parents = driver()
+for way in ("engine", "threads", "close"):
+    if fork() == 0:
+        use(way)
+        os._exit(0)
+    assert os.wait()[1] == 0, way
+    queue.send("default", {})
+    assert driver() is parents, way
+"""
+PARENT_CLOSES = """
+read_end, write_end = os.pipe()
+if fork() == 0:
+    os.read(read_end, 1)
+    queue.send("default", {})
+    os._exit(0)
+queue.close()
+os.write(write_end, b".")
+assert os.wait()[1] == 0
+"""
+
+
+def test_9_5_a_fork_that_python_is_not_told_of(queue, database_url):
+    """UWSGI forks in C. Whatever the child uses first, it leaves the parent's connection alone."""
+    subprocess.run([sys.executable, "-c", IN_C + FIRST_USE, database_url], check=True, timeout=60)
+    assert queue.counts().received == 7
+
+
+def test_9_6_the_parent_closes_after_such_a_fork(database_url):
+    """On SQLite, it must not take itself for the last user of the file."""
+    subprocess.run([sys.executable, "-c", IN_C + PARENT_CLOSES, database_url], check=True, timeout=60)
+    with Queue.open(database_url) as queue:
+        assert queue.counts().received == 1

@@ -30,7 +30,10 @@ def queue(database_url):
 
 @pytest.fixture
 def seen(queue):
-    """The settings at each COMMIT."""
+    return settings_at_commits(queue)
+
+
+def settings_at_commits(queue):
     seen = []
     sa.event.listen(queue.engine, "commit", lambda it: seen.append(it.connection.cursor().execute(SETTINGS).fetchone()))
     return seen
@@ -46,6 +49,20 @@ def test_9_3_each_write_has_the_settings_of_the_library(queue, seen):
             pass
         assert seen[3:] == [DEFAULTS]
         seen.clear()
+
+
+@pytest.mark.parametrize("level", ["off", "local", "remote_write", "on", "remote_apply"])
+def test_9_3_synchronous_commit_is_raised_and_never_lowered(database_url, level):
+    """On a connection that is tuned, and on one that has served a caller."""
+    run_script(database_url, f'ALTER DATABASE "{sa.make_url(database_url).database}" SET synchronous_commit = {level};')
+    with Queue.open(database_url, principal="me") as queue:
+        seen = settings_at_commits(queue)
+        queue.send("default", {})
+        with queue.engine.begin():
+            pass
+        queue.send("default", {})
+    own = level if level == "remote_apply" else "on"
+    assert [settings[0] for settings in seen] == [own, level, own]
 
 
 def test_a_report_may_scan_tables(queue, seen):

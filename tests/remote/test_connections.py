@@ -17,11 +17,11 @@ from tests.plugins.service import ApiInThread
 
 pytestmark = on_sqlite
 FORKS = """
-import os, sys
+import ctypes, os, sys
 import recovery.cli.app, recovery.remote
 assert "urllib3" not in sys.modules
 with recovery.Queue.open(sys.argv[1]) as queue:
-    child = os.fork()
+    child = ctypes.PyDLL(None).fork() if sys.argv[2] == "in C" else os.fork()
     for number in range(5):
         assert queue.task(queue.send("code", {"child": child}).task_id).payload == {"child": child}
     if child:
@@ -57,8 +57,9 @@ def gateway(database_url, token, clock, monkeypatch):
         yield made
 
 
-def test_each_process_keeps_one_connection_of_its_own(gateway):
-    subprocess.run([sys.executable, "-c", FORKS, gateway.url], cwd=ROOT, check=True, timeout=60)
+@pytest.mark.parametrize("fork", ["in Python", "in C"])
+def test_each_process_keeps_one_connection_of_its_own(gateway, fork):
+    subprocess.run([sys.executable, "-c", FORKS, gateway.url, fork], cwd=ROOT, check=True, timeout=60)
     assert len({request["client"] for request in gateway.requests}) == 2
 
 

@@ -8,13 +8,14 @@ import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, StatementFailed
 from recovery.model.durations import Duration, as_seconds
-from recovery.storage import sqlalchemy_internals
+from recovery.storage import forks, sqlalchemy_internals
 from recovery.storage.backends.base import (
     BEGIN_OPTION,
     BUSY_SECONDS,
     LOST_AT_BEGIN,
     Backend,
     Begin,
+    Caller,
     Phase,
     is_database_error,
     is_prepared,
@@ -22,6 +23,7 @@ from recovery.storage.backends.base import (
     prepared,
     refuse_autocommit,
     remove_values,
+    reported,
     sqlstate,
     translate,
 )
@@ -38,6 +40,7 @@ __all__ = [
     "LOST_AT_BEGIN",
     "Backend",
     "Begin",
+    "Caller",
     "Phase",
     "allow_commit",
     "backend_of",
@@ -54,6 +57,7 @@ __all__ = [
     "prepare_engine",
     "refuse_autocommit",
     "remove_values",
+    "reported",
     "sqlstate",
     "translate",
     "without_row_logs",
@@ -159,6 +163,8 @@ def _prepare(engine: sa.Engine) -> sa.Engine:
     if type(engine) is not sa.Engine or sqlalchemy_internals.has_connected(engine):
         raise Misconfigured("Call prepare_engine with the engine itself, before its first connection.")
     backend.prepare_engine(engine)
+    sa.event.listen(engine, "connect", forks.on_connect)
+    sa.event.listen(engine, "checkout", forks.on_checkout)
     sa.event.listen(engine, "connect", backend.on_connect)
     sa.event.listen(engine, "close", backend.on_close)
     sa.event.listen(engine, "checkin", backend.on_checkin)

@@ -27,6 +27,7 @@ LOST_AT_BEGIN: Final = "recovery_lost_at_begin"
 """An attribute of a driver's error: the connection was lost during the statement with which BEGIN was sent."""
 SERVER_SAID: Final = " The server said: "
 """In an error, this stands before the server's own words. They can name a user or a database."""
+DEPENDENT_OBJECTS: Final = "2BP01"
 prepared: Final[WeakSet[Dialect]] = WeakSet()
 
 
@@ -47,6 +48,14 @@ class Begin:
     """Whether statements may bypass SQLAlchemy: the engine is the queue's own, and nobody listens to them."""
     has_short_paths: bool = field(default=False, compare=False)
     """Whether the usual case may be one statement. Such work may raise `NeedsLongPath`."""
+
+
+class Caller(NamedTuple):
+    """The session of a caller: where it finds tables, and the statements that each call needs before and after it."""
+
+    search_path: str = ""
+    before: str = ""
+    after: str = ""
 
 
 class Rows(NamedTuple):
@@ -132,8 +141,8 @@ class Backend(Protocol):
         """Raise Misconfigured for a database that cannot be used, for example because of its encoding."""
         ...
 
-    def check_caller(self, connection: sa.Connection) -> None:
-        """Raise Misconfigured for a caller's transaction that cannot be used."""
+    def check_caller(self, connection: sa.Connection) -> Caller:
+        """Describe the session of a caller. Raises Misconfigured if its transaction cannot be used."""
         ...
 
     def lock_for_writing(self, connection: sa.Connection, table: sa.Table) -> None:
@@ -250,6 +259,15 @@ def sqlstate(error: BaseException) -> str | None:
     return getattr(driver, "sqlstate", None) or getattr(driver, "pgcode", None)
 
 
+def reported(error: BaseException, field: Literal["message_detail", "source_function"]) -> str | None:
+    """Return a field of PostgreSQL's report of an error, from any of its drivers."""
+    driver = original(error)
+    if (diag := getattr(driver, "diag", None)) is not None:
+        return getattr(diag, field, None)
+    in_asyncpg = {"message_detail": "detail", "source_function": "server_source_function"}[field]
+    return getattr(driver.__cause__, in_asyncpg, None)
+
+
 def is_database_error(error: BaseException) -> bool:
     """Whether an error comes from SQLAlchemy or a driver, and not from the caller's own code."""
     if isinstance(error, sa.exc.SQLAlchemyError):
@@ -273,7 +291,9 @@ def remove_values(error: BaseException) -> None:
         sentence = _without_values(diag.message_primary, diag.sqlstate, diag.context)
     elif type(cause).__module__.startswith("asyncpg") and getattr(cause, "sqlstate", None):
         sentence = _without_values(cause.args[0], cause.sqlstate, cause.context)
-        vars(driver)["detail"] = cause.detail = cause.hint = None
+        if cause.sqlstate != DEPENDENT_OBJECTS:  # This one names tables and views, and no values.
+            cause.detail = None
+        vars(driver)["detail"] = cause.hint = None
         cause.args = (sentence,)
     elif getattr(driver, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_TRIGGER":
         sentence = "A trigger refused the statement."

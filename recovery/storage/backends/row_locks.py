@@ -9,6 +9,7 @@ from typing import Final
 import sqlalchemy as sa
 from sqlalchemy.dialects import postgresql, sqlite
 
+from recovery.storage.backends.base import sqlstate
 from recovery.storage.backends.postgresql.backend import LOCK_OR_STATEMENT_TIMEOUT
 
 SWAP_TIMEOUT: Final = sa.text(
@@ -36,7 +37,7 @@ def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: 
             connection.execute(SWAP_TIMEOUT, {"timeout": before})
     except sa.exc.DBAPIError as error:
         # PostgreSQL reports a lock timeout as a cancellation if the statement has begun to wait for its next lock.
-        if getattr(error.orig, "sqlstate", None) not in LOCK_OR_STATEMENT_TIMEOUT:
+        if sqlstate(error) not in LOCK_OR_STATEMENT_TIMEOUT:
             raise
         return False
     return True

@@ -24,6 +24,7 @@ from recovery.integrations.logs import keep_warnings_visible, log_as_json
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED
 from recovery.queue import Queue
+from recovery.storage.greenlets import is_patched
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
@@ -83,6 +84,7 @@ class WorkerPool:
 
     def run(self) -> int:
         """Work until a signal comes or nothing is left to do, and return the exit code. Raises Misconfigured."""
+        _refuse_greenlets()
         config = self._config
         code = Processes(self._jobs(), grace_seconds=config.grace_seconds, once=config.once).run()
         return code or int(config.drain and self._has_failed[0])
@@ -140,7 +142,10 @@ class WorkerPool:
         return REPLACE if state.is_retiring or (state.tasks_left <= 0 and not state.stopping) else 0
 
     def _load(self, queue: Queue) -> Handler | App:
-        handler = self._make_handler(queue)
+        try:
+            handler = self._make_handler(queue)
+        finally:  # The import itself may have failed, because gevent has replaced the threads under it.
+            _refuse_greenlets()
         if self._config.logs_json:  # Again, because the application may have set up its own logging.
             log_as_json()
         keep_warnings_visible()
@@ -196,6 +201,15 @@ class WorkerPool:
         if self._pipe is not None:
             self._pipe.send(outcomes)
         reporter.attempts_ended(outcomes)
+
+
+def _refuse_greenlets() -> None:
+    if is_patched("threading"):
+        raise Misconfigured(
+            "gevent has patched threading, but a worker needs real threads to renew its claims. Call "
+            "monkey.patch_all() only where the web server starts, in a module that the worker does not import, or "
+            "call monkey.patch_all(thread=False, queue=False)."
+        )
 
 
 def _kill_process(worker: Worker, *_: object) -> None:

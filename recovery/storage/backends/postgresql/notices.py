@@ -18,6 +18,7 @@ import sqlalchemy as sa
 
 from recovery.storage.backends.base import Changes
 from recovery.storage.backends.postgresql import silence as postgresql_silence
+from recovery.storage.backends.postgresql.sessions import IDLE, exchange
 
 CHANNEL: Final = "recovery"
 BURST: Final = "+"
@@ -65,8 +66,8 @@ def notify_now(connection: sa.Connection, topics: Collection[str]) -> None:
         driver: Any = connection.connection.driver_connection
         postgresql_silence.watch_next(driver)
         with suppress(Exception):
-            driver.pgconn.exec_(f"SET LOCAL lock_timeout = 100; NOTIFY {CHANNEL}, '{payload}'".encode())
-        if driver.closed:
+            exchange(driver, f"SET LOCAL lock_timeout = 100; NOTIFY {CHANNEL}, '{payload}'".encode())
+        if driver.pgconn.transaction_status != IDLE:  # It is lost, or a signal handler has raised during the wait.
             connection.invalidate()
 
 

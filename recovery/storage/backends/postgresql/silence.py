@@ -13,6 +13,8 @@ import time
 from contextlib import suppress
 from typing import Any, Final
 
+from recovery.storage.forks import call_after_fork
+
 SILENT_SECONDS: Final = 38.0
 """How long to wait for one answer."""
 LOOK_SECONDS: Final = 1.0
@@ -74,4 +76,4 @@ def _reset() -> None:
     _asked.clear()
 
 
-os.register_at_fork(after_in_child=_reset)
+call_after_fork(_reset)

@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from recovery.storage.forks import call_after_fork
+
 PATIENCE_SECONDS: Final = 10.0
 """How long a fork waits for a thread that does not end its transaction."""
 
@@ -22,7 +24,6 @@ _users: dict[object, int] = {}
 _open = threading.Event()
 _open.set()
 _waiting = threading.Lock()
-_forks = 0
 
 
 def enter(connection: object) -> None:
@@ -67,16 +68,28 @@ def alone(patience_seconds: float) -> Iterator[None]:
             _open.set()
 
 
-def fork_count() -> int:
-    """How often this process, and those that it came from, have forked."""
-    return _forks
+class Children:
+    """Finds the children that are forked from now on, also in C. They inherit a pipe, until they end or call exec."""
+
+    def __init__(self) -> None:
+        self._read_end, self._write_end = os.pipe()
+        os.set_blocking(self._read_end, False)
+
+    def close(self) -> bool:
+        """Return whether one of them still runs."""
+        os.close(self._write_end)
+        try:
+            os.read(self._read_end, 1)
+        except BlockingIOError:
+            return True
+        finally:
+            os.close(self._read_end)
+        return False
 
 
 def _before_fork() -> None:
-    global _forks
     _waiting.acquire()
     _stop_others(PATIENCE_SECONDS)
-    _forks += 1
 
 
 def _stop_others(patience_seconds: float) -> None:
@@ -98,5 +111,5 @@ def _in_child() -> None:
     _open.set()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork)
+call_after_fork(_in_child)

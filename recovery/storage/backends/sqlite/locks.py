@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Final
 
 from recovery.errors import Busy, Unavailable
-from recovery.storage.backends.sqlite.forks import alone, fork_count, no_fork
+from recovery.storage.backends.sqlite.forks import Children, alone, no_fork
 
 DESCRIPTORS: Final = "/proc/self/fd"
 SUPPORTED: Final = sys.platform == "linux" and Path(DESCRIPTORS).is_dir()
@@ -75,8 +75,8 @@ class LockedFiles:
 _guard = threading.Lock()
 _connections: Counter[Identity] = Counter()
 """How many connections of this process hold each database. In a forked child it counts the parent's too, for ever."""
-_forks_before: dict[Identity, int] = {}
-"""How often this process had forked when it began to hold a database."""
+_children: dict[Identity, Children] = {}
+"""Those that were forked since this process began to hold a database."""
 _probes: dict[Identity, int] = {}
 """For each `-shm`, the descriptor that was used to lock this byte."""
 
@@ -99,8 +99,9 @@ def lock_files(path: str) -> LockedFiles:
             else:
                 if SUPPORTED and files.shm not in _probes:
                     _lock_probe(files.shm)
+                if files.database not in _children:
+                    _children[files.database] = Children()
                 _connections[files.database] += 1
-                _forks_before.setdefault(files.database, fork_count())
                 return files
         time.sleep(0.001)
 
@@ -109,7 +110,7 @@ def unlock_files(files: LockedFiles) -> bool:
     """Unlock the files before a connection is closed. Return False if they stay locked.
 
     Only the last connection of this process unlocks them. SQLite believes that it still has its own locks, so these are
-    set again first. If this process has forked, the files stay locked, because a child may have no other locks.
+    set again first. While a forked child runs, the files stay locked, because it may have no other locks.
     """
     with no_fork(), _guard:
         _connections[files.database] -= 1
@@ -117,7 +118,7 @@ def unlock_files(files: LockedFiles) -> bool:
             return True
         del _connections[files.database]
         _probes.pop(files.shm, None)
-        if _forks_before.pop(files.database) != fork_count():
+        if _children.pop(files.database).close():
             return False
         with suppress(OSError):  # Then the log stays, and the next one who opens the file reads it.
             _lock(files, fcntl.F_RDLCK, fcntl.F_SETLK)
