@@ -19,6 +19,8 @@ from recovery.repositories import CallerRepository, Unit
 from recovery.repositories.tasks.queries import UNREADABLE, decoded
 from recovery.storage.backends.postgresql.migrations import SPLIT, repair_of_split
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
+from recovery.storage.backends.sqlite.checkpoints import can_lose_commits
+from recovery.storage.backends.sqlite.gaps import has_other_tables
 from recovery.storage.clock import NOW
 from recovery.storage.database import missing_columns
 from recovery.storage.schema import in_state
@@ -79,6 +81,16 @@ def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
     path = Path(connection.exec_driver_sql("PRAGMA database_list").one()[2])
     if doubt := sqlite_mounts.doubt_about(str(path)):
         yield Finding("warning", doubt, sqlite_mounts.REMEDY)
+    library = connection.dialect.loaded_dbapi
+    # The queue's own writers take turns, each with its checkpoint. Whoever writes to other tables does not.
+    if can_lose_commits(library.sqlite_version_info) and has_other_tables(connection.connection.dbapi_connection):
+        yield Finding(
+            "warning",
+            f"SQLite {library.sqlite_version} can lose a commit in a rare race, if your own engine writes to the other "
+            "tables of this file while the queue does. Upgrade SQLite to 3.51.3 or later. Or use pysqlite3, with "
+            "sqlite+pysqlite3:// for the queue and module=pysqlite3.dbapi2 for your engine.",
+            "pip install 'pysqlite3>=0.6'",
+        )
     if path.stat().st_mode & 0o077:
         yield Finding("warning", "Other users of this computer can read the database.", f"chmod 600 {path}*")
     free = shutil.disk_usage(path.parent).free

@@ -1,6 +1,9 @@
 """`recovery status`, `pause`, `purge`, `backup`, `restore` and `doctor`."""
 
 import signal
+import sqlite3
+
+import pytest
 
 from recovery import Queue, open_engine
 from tests.plugins.commands import line, on_sqlite
@@ -78,6 +81,25 @@ def test_doctor(command, backend):
     with Queue.open(command.url) as queue:
         queue.cancel(queue.tasks(message_id="m-3")[0].task_id)
         assert len(queue.doctor()) == 2
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("version", "is_affected"),
+    [
+        *((version, True) for version in ("3.40.1", "3.44.5", "3.45.0", "3.50.6", "3.51.2")),
+        *((version, False) for version in ("3.44.6", "3.50.7", "3.51.3", "3.53.0")),
+    ],
+)
+def test_9_6_doctor_knows_which_sqlite_can_lose_a_commit(queue, engine, monkeypatch, version, is_affected):
+    """Only beside an application's tables: the queue's own writers take turns."""
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", tuple(map(int, version.split("."))))
+    monkeypatch.setattr(sqlite3, "sqlite_version", version)
+    assert queue.doctor() == []
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE orders (id INTEGER)")
+    found = [(one.severity, f"SQLite {version} can lose" in one.sentence) for one in queue.doctor()]
+    assert found == [("warning", True)] * is_affected
 
 
 def test_doctor_finds_a_queue_without_workers(queue):

@@ -17,6 +17,14 @@ from recovery.storage.backends.sqlite.drivers import execute
 LARGE_BYTES: Final = 16 * 1024 * 1024
 PAUSE_SECONDS: Final = 0.5
 DEFAULT_PAGES: Final = 1_000
+RACE_FIXED_IN: Final = (3, 51, 3)
+RACE_ALSO_FIXED_IN: Final = ((3, 44, 6), (3, 50, 7))
+
+
+def can_lose_commits(version: tuple[int, ...]) -> bool:
+    """Whether a SQLite has the WAL-reset bug, a race between a checkpoint and the write of another connection."""
+    has_backport = any(version[:2] == fixed[:2] and version >= fixed for fixed in RACE_ALSO_FIXED_IN)
+    return version < RACE_FIXED_IN and not has_backport
 
 
 @dataclass(slots=True)

@@ -42,7 +42,7 @@ class Gaps:
         """Call after BEGIN."""
         self._began_at = time.monotonic()
         if self._began_at >= self._check_at:
-            self._is_shared, self._check_at = _has_other_tables(driver), self._began_at + CHECK_SECONDS
+            self._is_shared, self._check_at = has_other_tables(driver), self._began_at + CHECK_SECONDS
 
     def note_end(self) -> None:
         """Call after COMMIT or ROLLBACK."""
@@ -59,7 +59,8 @@ def gaps_of(log: str) -> Gaps:
     return Gaps()
 
 
-def _has_other_tables(driver: Any) -> bool:
+def has_other_tables(driver: Any) -> bool:
+    """Whether the file has tables that are not those of a queue."""
     query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
     names = {name for (name,) in driver.execute(query).fetchall()}
     version = tables().version.name
