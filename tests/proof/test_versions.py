@@ -46,7 +46,7 @@ COMBINATIONS = {
         "3.14",
         "18",
         "all",
-        ["pydantic-ai-slim"],
+        ["flask-sqlalchemy", "freezegun", "pydantic-ai-slim", "sqlmodel"],
         (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py", "tests/worker"),
     ),
 }
