@@ -26,11 +26,12 @@ from typing import Any, Final, Protocol
 from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
 from recovery.model.durations import Duration, as_seconds
-from recovery.model.inputs.costs import checked_usd
+from recovery.model.inputs.costs import checked_usd, dollars
 from recovery.model.logs import Log, checked_progress, storable_end
 from recovery.model.messages import Claim, Message
 from recovery.model.validation import checked_delay, safe_text
 from recovery.storage.backends import is_database_error
+from recovery.storage.log import logger
 
 __all__ = [
     "Failed",
@@ -55,6 +56,10 @@ Handler = Callable[..., Any]
 MEMBERS_MAX: Final = 5
 """How many exceptions of a group are shown."""
 TRACEBACK_VARIABLE: Final = "RECOVERY_TRACEBACK"
+LOST_COST: Final = (
+    "Warning: A cost of %s belongs to no running task, so no budget counts it. Call report_cost in the handler, or "
+    "run your thread with contextvars.copy_context().run, and wait for it."
+)
 _IMPORT_PATH: Final = re.compile(r"{0}:{0}".format(r"(?!\d)\w+(\.(?!\d)\w+)*"))
 
 
@@ -73,6 +78,9 @@ class RunningAttempt(Protocol):
     handlers_claim: Claim
     log: Log | None
 
+    @property
+    def ending(self) -> object: ...
+
     def should_stop(self) -> bool: ...
 
     def take_interruption(self) -> bool: ...
@@ -87,6 +95,8 @@ only_attempt: RunningAttempt | None = None
 """The attempt of a worker with one slot. Threads that its handler starts do not inherit `current`."""
 must_end: Callable[[], bool] | None = None
 """Answers `should_stop` outside of any attempt. The worker of this process sets it."""
+worker_process_id: int | None = None
+"""The process that has run handlers. What a fork of it reports reaches nobody."""
 claim: Claim | None
 """The latest claim on the task of the handler that reads this."""
 _log_lock = threading.Lock()
@@ -143,12 +153,15 @@ def report_cost(usd: float | Decimal) -> None:
 
     With steps, call it inside `once`: the code around them runs again after each wait. This only writes to memory, and
     the worker stores it within a second. Outside a worker, it does nothing. Raises InvalidEnvelope for an amount that
-    is negative or not finite.
+    is negative or not finite. A handler's own thread needs a copy of its context, or the worker may only warn.
     """
     amount = checked_usd(usd, "usd")
-    if (attempt := current.get() or only_attempt) is not None:
+    attempt = current.get() or only_attempt
+    if attempt is not None and attempt.ending is None and os.getpid() == worker_process_id:
         with _log_lock:
             attempt.add_cost(amount)
+    elif amount and (attempt is not None or must_end is not None):
+        logger.warning(LOST_COST, dollars(amount))
 
 
 def _report(change: Callable[[Log], Log]) -> None:

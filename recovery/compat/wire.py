@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
 from recovery.model.exchange import Update
+from recovery.model.workflows.steps import Note
 
 Shape: TypeAlias = Mapping[str, "Shape | None"]
 """The fields of an object, each with its own shape, or with None if its value is passed on whole."""
@@ -95,6 +96,19 @@ def without_traces(body: Any) -> Any:
     }
 
 
+def without_step_facts(update: Update) -> Update:
+    """Return an update for the service of 97fd088. A difference that it does not know becomes the nearest one."""
+    nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
+    notes = update.notes and [
+        replace(note, kind=nearest.get(note.kind, note.kind))
+        for note in update.notes
+        if note.kind not in (Note.MARKED, Note.UNMARKED)
+    ]
+    return replace(update, notes=notes, step=update.step and replace(update.step, is_cleanup=False))
+
+
 def for_unnamed_steps(update: Update) -> Update:
     """Return an update for the service of 688dd75, which stores only the content of a step."""
-    return replace(update, notes=None, step=update.step and replace(update.step, arguments=None))
+    failed_step = None if update.is_wrapped else update.failed_step  # It would delete the steps after that one.
+    step = update.step and replace(update.step, arguments=None)
+    return replace(update, notes=None, step=step, failed_step=failed_step)

@@ -55,6 +55,8 @@ class Update:
     isolate: bool = False
     step: NewStep | None = None
     failed_step: int | None = None
+    is_wrapped: bool = False
+    """Whether the handler has raised its own error from that failure. No service is told."""
     notes: Sequence[StepNote] | None = None
     """What the run has noticed about its steps. A worker of 688dd75 says nothing, not even which were cleanups."""
     log: Log | None = None

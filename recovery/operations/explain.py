@@ -20,7 +20,7 @@ from recovery.model.inputs.costs import RequestCost
 from recovery.model.messages import Notice, Reply, Task, Transition
 from recovery.model.options import describe_options
 from recovery.model.suggestions import in_quotes
-from recovery.model.workflows.steps import REMARKS, StepNote
+from recovery.model.workflows.steps import REMARKS, Note, StepNote
 from recovery.operations.approval_status import (
     about_approval,
     approval_comment,
@@ -254,8 +254,11 @@ def _resolution(task: Task, entries: Sequence[TimedEntryRow]) -> str | None:
 def _about_missing_steps(notes: Sequence[StepNote], steps: Sequence[StepStatus]) -> str:
     """Return the remarks on steps that were never stored."""
     stored = {status.step for status in steps}
-    missing = (note for note in notes if note.step not in stored and note.kind in REMARKS)
-    return "".join(f"; step {note.step}: {REMARKS[note.kind]}" for note in missing)
+    missing = [note for note in notes if note.step not in stored]
+    remarks = [(note.step, REMARKS[note.kind]) for note in missing if note.kind in REMARKS]
+    begun = {note.step for note in missing if note.kind is Note.BEGUN} - {step for step, _ in remarks}
+    remarks += [(step, "its function has begun, and no value is stored") for step in sorted(begun)]
+    return "".join(f"; step {step}: {remark}" for step, remark in remarks)
 
 
 def _lease(row: Task | Reply, now: float) -> str:

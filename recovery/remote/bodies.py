@@ -47,7 +47,7 @@ def update_body(update: Update) -> dict[str, Any]:
     body = {
         field.name: getattr(update, field.name)
         for field in fields(Update)
-        if getattr(update, field.name) != field.default and field.name != "may_be_done"
+        if getattr(update, field.name) != field.default and field.name not in ("may_be_done", "is_wrapped")
     }
     if update.step is not None:
         body["step"] = _step_body(update.step)
@@ -68,7 +68,8 @@ def cost_body(cost: RunCost) -> dict[str, Any]:
 
 def identity_body(step: NewStep) -> dict[str, Any]:
     """Return the fields by which later runs recognise a step, as far as it has them."""
-    return {name: text for name, text in (("step_name", step.name), ("arguments", step.arguments)) if text is not None}
+    identity = {"step_name": step.name, "arguments": step.arguments, "is_cleanup": step.is_cleanup or None}
+    return {name: value for name, value in identity.items() if value is not None}
 
 
 def _step_body(step: NewStep) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from recovery.compat.wire import for_unnamed_steps
+from recovery.compat.wire import for_unnamed_steps, without_step_facts
 from recovery.errors import Misconfigured, NotFound
 from recovery.model.encoding.canonical import NOTICE_PREFIX
 from recovery.model.exchange import Exchange, Exchanged
@@ -26,7 +26,7 @@ from recovery.operations.firing import Fired
 from recovery.queue.runtime import Runtime
 from recovery.queue.waking import Wake, Watching
 from recovery.remote.bodies import claim_body, cost_body, identity_body, update_body
-from recovery.remote.protocol import APPROVALS, NAMED_STEPS, from_json, in_path
+from recovery.remote.protocol import APPROVALS, NAMED_STEPS, STEP_FACTS, from_json, in_path
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.remote.waking import long_polling
 
@@ -52,6 +52,8 @@ class RemoteRuntime(Runtime):
         updates = exchange.updates
         if not self._service.knows_functions:
             updates = [replace(update, declined=None) for update in updates]
+        if self._service.protocol < STEP_FACTS:
+            updates = list(map(without_step_facts, updates))
         if self._service.protocol < NAMED_STEPS:
             updates = list(map(for_unnamed_steps, updates))
         body = {
@@ -73,10 +75,17 @@ class RemoteRuntime(Runtime):
         items = self._service.use_claim("steps", claim, repeatable=True, **({} if number is None else {"step": number}))
         return [from_json(StepItem, item) for item in items]
 
+    def begin_once(self, claim: Claim, step: NewStep) -> str | None:
+        if not self._service.knows_step_facts():
+            return None
+        answer = self._service.use_claim("begin", claim, repeatable=True, number=step.number, name=step.function)
+        refusal: str | None = answer["refusal"]
+        return refusal
+
     def add_once(self, claim: Claim, step: NewStep) -> None:
         body = {"number": step.number, "name": step.function, "value": json.loads(step.value or "")}
         if self._service.protocol >= NAMED_STEPS:
-            body |= identity_body(step)
+            body |= identity_body(step if self._service.protocol >= STEP_FACTS else replace(step, is_cleanup=False))
         self._service.use_claim("once", claim, repeatable=True, **body)
 
     def check_named_steps(self) -> None:

@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, Unauthoriz
 from recovery.model.messages import Actor, AuthContext, Claim
 from recovery.model.validation import checked_text
 from recovery.remote.bodies import claim_body
-from recovery.remote.protocol import COSTS, FUNCTION_FILTER, NAMED_STEPS, TOLD_LIMITS
+from recovery.remote.protocol import COSTS, FUNCTION_FILTER, NAMED_STEPS, STEP_FACTS, TOLD_LIMITS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
@@ -85,6 +85,10 @@ class RemoteService:
     def knows_function_filter(self) -> bool:
         """The same for lists by function, and of open tasks."""
         return self._speaks(FUNCTION_FILTER)
+
+    def knows_step_facts(self) -> bool:
+        """The same for cleanups, and the beginning of a `once`."""
+        return self._speaks(STEP_FACTS)
 
     def _speaks(self, protocol: int) -> bool:
         if self.protocol < protocol:

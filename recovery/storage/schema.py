@@ -17,7 +17,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0018"
+VERSION: Final = "0019"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 WARNING: Final = "warning"
@@ -285,7 +285,8 @@ def _steps(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
     `called` is the task id of a call or question. `value` is canonical JSON: the result of `once`, or the time to wake.
     `arguments` is a hash for `once`, and the task function for a call. The steps that a retry keeps for later have
-    negative numbers, which workers of earlier releases never reach or delete.
+    negative numbers, which workers of earlier releases never reach or delete. `forgotten_cleanups` has a hash of each
+    cleanup that was taken for this step's failure, and that a retry takes anew.
     """
     return sa.Table(
         f"{prefix}task_steps",
@@ -300,6 +301,8 @@ def _steps(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("name", Key),
         sa.Column("arguments", Key),
         sa.Column("taken_at", Seconds),
+        sa.Column("is_cleanup", sa.Boolean),
+        sa.Column("forgotten_cleanups", sa.Text),
     )
 
 

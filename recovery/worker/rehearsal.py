@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from recovery import handlers
 from recovery.app import App
+from recovery.errors import Fenced
 from recovery.model import states
+from recovery.model.encoding.canonical import own_message_id
 from recovery.model.exchange import Action
 from recovery.model.filters import TaskFilter
 from recovery.model.messages import Claim, Task
@@ -22,16 +25,24 @@ from recovery.queue.selection import found
 from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.runner import Runner, call_hooks
 from recovery.worker.execution.slots import Slots
+from recovery.worker.lookahead import stopping_after_steps
 from recovery.worker.replay import Replay, Step, Waits
 from recovery.worker.worker import Worker
 
 FAILS: Final = "fails"
 DIFFERS: Final = "differs"
 GOES_ON: Final = "goes on"
+CANNOT_TELL: Final = "cannot tell"
 OWNER: Final = "doctor"
+NO_FENCE: Final = 0
+"""The first claim of a task has the fence 1, so no write accepts this one."""
+NO_STEP_AHEAD: Final = "no further step was found in this code, so the rest of it was not run"
+WRITES: Final = "its handler writes with its claim between steps"
 WOULD_DIFFER: Final[dict[str, str]] = {
     Note.OTHER_ARGUMENTS: "has other arguments now, and would return the stored result",
     Note.UNKNOWN_ARGUMENTS: "would get a name, but its arguments were never stored",
+    Note.NOT_COMPARABLE: "cannot be told from another step by its arguments, so their results could be mixed up",
+    Note.CLEANUP_SKIPPED: "has had a cleanup, without which this code would go on",
     Note.NAME_DROPPED: "has a name that this code lacks",
     Note.RENAMED: "would be taken again: a new step has the same content under another name",
     Note.NOT_REACHED: "would not be reached",
@@ -52,13 +63,31 @@ class _DryReplay(Replay):
     """Ends the run at the first new step, or at the last stored one: the code after that has never run."""
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
-        super().__init__(queue, attempt, threads, threads)
+        super().__init__(queue, attempt, threads, threads, threads)
         self._stored = self.stored = StoredSteps(items)
         self._last = self.stored.next_number - 1
         self.unchecked = 0
+        self.doubt: str | None = None
+        """Why the run was ended before anything could be told."""
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Let the handler run in this thread only as long as a step is ahead."""
+        package = str(getattr(self._attempt.callee.handler, "__module__", "")).partition(".")[0]
+        try:
+            with stopping_after_steps(package, self._stop):
+                yield
+        except Fenced:
+            self.doubt = WRITES
+            raise
+
+    def _stop(self) -> None:
+        if self.error is None:  # Otherwise the handler is on its way out, as at a wait.
+            self.doubt = NO_STEP_AHEAD
+            self.fail(handlers.Later(0))
 
     def look_up(self, step: Step) -> Waits:
-        items = self.stored.reach(step.wanted)
+        items = self.stored.reach(step.wanted, is_cleanup=bool(step.handled))
         if not items:
             step.wanted.build(self._attempt.claim.task_id, self.stored.next_number)
             self.unchecked = len(self.stored.ahead())
@@ -103,12 +132,7 @@ def _open_tasks(queue: Queue, groups: Sequence[Slots]) -> Iterator[tuple[Slots, 
 
 async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callable[[Attempt], _DryReplay]) -> Prediction:
     loop, ended = asyncio.get_running_loop(), asyncio.Event()
-    claim = Claim(
-        *(task.task_id, OWNER, task.fence, max(task.attempts, 1), task.payload, task.deadline, task.deadline),
-        *(task.sender, task.message_id, task.queue, database_runtime(worker.queue).checkpoint_of_task(task.task_id)),
-        key=task.key,
-        max_attempts=task.max_attempts,
-    )
+    claim = _claim_on(task, worker.queue)
     attempt = Attempt(claim, slots.callee_of(claim), worker.execution_state.now(), lambda: False)
     if task.function is not None and attempt.callee.name is None and attempt.callee not in slots.callees:
         return Prediction(
@@ -124,23 +148,43 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
         is_inline=False,
         ledger=None,
         failure_hooks=(),
-        arounds=worker.app.contexts,
+        arounds=[*worker.app.contexts, replay.watching],
         on_end=lambda _: loop.call_soon_threadsafe(ended.set),
     )
     try:
-        runner.start([attempt])
-        await ended.wait()
+        with replay.watching():  # Behind a plain decorator, a coroutine runs in this thread, and the contexts do not.
+            runner.start([attempt])
+            await ended.wait()
     finally:
         runner.close()
     assert attempt.ending is not None
     return _prediction(task, attempt.ending, replay)
 
 
+def _claim_on(task: Task, queue: Queue) -> Claim:
+    """Return what the next claim of a task would tell its handler."""
+    runtime, attempt = database_runtime(queue), task.attempts + (task.state != states.RUNNING)
+    request = task if task.root is None else queue.task(task.root) or task
+    return Claim(
+        *(task.task_id, OWNER, NO_FENCE, attempt, task.payload, task.deadline, task.deadline),
+        *(task.sender, own_message_id(task.message_id), task.queue, runtime.checkpoint_of_task(task.task_id)),
+        available_at=task.available_at,
+        traceparent=task.traceparent,
+        key=task.key,
+        max_attempts=task.max_attempts,
+        budget_usd=request.budget_usd,
+        title=task.title,
+        approval=runtime.approval_of_task(task.task_id),
+    )
+
+
 def _prediction(task: Task, ending: Ending, replay: _DryReplay) -> Prediction:
     update = ending.update
+    if replay.doubt is not None:
+        return Prediction(task, CANNOT_TELL, replay.doubt)
     if update is not None and update.action is Action.FAIL and update.failed_step is None:
         return Prediction(task, FAILS, ending.error or "")
-    notes = [note for note in replay.stored.notes if note.kind in DIFFERENCES]
+    notes = [note for note in dict.fromkeys(replay.stored.notes) if note.kind in DIFFERENCES]
     reason = "; ".join(f"{step_title(note.step)} {WOULD_DIFFER[note.kind]}" for note in notes)
     return Prediction(task, DIFFERS if notes else GOES_ON, reason, replay.unchecked)
 

@@ -10,14 +10,23 @@ import contextvars
 import inspect
 import json
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NoReturn, TypeVar
 
 from recovery import handlers
-from recovery.errors import CallFailed, Fenced, InvalidEnvelope, Misconfigured, RecoveryError, Unauthorized
+from recovery.errors import (
+    Busy,
+    CallFailed,
+    Fenced,
+    InvalidEnvelope,
+    Misconfigured,
+    RateLimited,
+    RecoveryError,
+    Unauthorized,
+)
 from recovery.model import states
 from recovery.model.encoding.display import printable
 from recovery.model.messages import Claim
@@ -37,8 +46,10 @@ from recovery.model.workflows.steps import (
 )
 from recovery.model.workflows.stored_steps import Mismatch, StoredSteps, WantedStep
 from recovery.queue import Queue
+from recovery.worker.causes import chain_of, failed_steps
 from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Interruption
 from recovery.worker.execution.costs import store_costs
+from recovery.worker.execution.open_transactions import has_connection, has_transaction_on
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 R = TypeVar("R")
@@ -48,6 +59,8 @@ DELETED: Final = "A call of step {step} was deleted. " + FROM_START
 RESTORE_CODE: Final = (
     "If the handler has changed, restore its code, and go on with `recovery retry {task}`. " + FROM_START
 )
+OWN_LOCK: Final = "a step waits for a lock, and its own handler has a transaction open"
+CLOSE_IT: Final = "Commit before each step, and inside the function of once. Keep no transaction open in app.around."
 SHORT_OF_TIME_SHARE: Final = 0.01
 """A step that asks for as much time as its request was sent with is always a little short of it."""
 
@@ -56,11 +69,12 @@ SHORT_OF_TIME_SHARE: Final = 0.01
 class Step:
     """A step that a run is taking. It has `items` once it is found. A new `once` has `new` instead.
 
-    `is_cleanup_for` has the steps whose failure the handler is handling. None stands for all: nobody can tell.
+    `handled` has the exceptions that the handler is handling. With `may_be_cleanup`, nobody can tell.
     """
 
     wanted: WantedStep
-    is_cleanup_for: Collection[int] | None = ()
+    handled: list[BaseException] = field(default_factory=list)
+    may_be_cleanup: bool = False
     items: list[StepItem] = field(default_factory=list)
     new: NewStep | None = None
     returned: list[Any] = field(default_factory=list)
@@ -74,11 +88,18 @@ class Replay:
     The methods that take a step raise `Suspended` then, and `Stopped` in a handler that was interrupted.
     """
 
-    def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, slot_threads: Executor) -> None:
+    def __init__(
+        self, queue: Queue, attempt: Attempt, threads: Executor, slot_threads: Executor, spare_threads: Executor
+    ) -> None:
+        self._spare_threads = spare_threads
         self._queue, self._attempt, self._threads, self._slot_threads = queue, attempt, threads, slot_threads
         self.settings = queue.settings
         self._stored: StoredSteps | None = None
-        self._cleanups: dict[int, Collection[int] | None] = {}
+        self._in_handlers: dict[int, tuple[Step, bool]] = {}
+        """The steps that are, were or may be cleanups, each with the `is_cleanup` that is stored for it."""
+        self._last_handled: list[BaseException] = []
+        """What the handler was handling at the step that waits."""
+        self._has_warned_of_lock = False
         self._once: Step | None = None
         """The last new one."""
         self._function: Future[Any] | None = None
@@ -99,16 +120,16 @@ class Replay:
         """Find a step among the stored ones. A new one that waits raises Suspended. Run this in `guarded`."""
         yield from self._load()
         assert self._stored is not None
-        wanted, items = step.wanted, self._stored.reach(step.wanted)
+        wanted, items = step.wanted, self._stored.reach(step.wanted, is_cleanup=bool(step.handled))
         if not items or items[0].step < FIRST_STEP:
-            self._begin(step, self._stored, items)
+            yield from self._begin(step, self._stored, items)
             return
-        self._cleanups[items[0].step] = step.is_cleanup_for
+        self._remember(items[0].step, step, is_marked=items[0].is_cleanup)
         step.items = items
         if wanted.kind is not StepKind.SLEEP:
             yield from self._make_whole(step.items)
 
-    def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> None:
+    def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
         """Begin a step that has not been taken in this place. A kept one is moved there, and then replayed."""
         wanted, number = step.wanted, stored.next_number
         if wanted.name is not None:
@@ -118,15 +139,28 @@ class Replay:
             stored.notes[:] = [replace(note, step=number) if note.step == new.kept else note for note in stored.notes]
         else:
             new = wanted.build(self._attempt.claim.task_id, number)
-        new = replace(new, name=wanted.name, arguments=wanted.arguments)
+        new = replace(new, name=wanted.name, arguments=wanted.arguments, is_cleanup=bool(step.handled))
         if wanted.kind is StepKind.ONCE and not kept:
-            self._cleanups[number], step.new, self._once = step.is_cleanup_for, new, step
+            yield (beginning := self._submit(self._begin_once, new))
+            beginning.result()
+            self._remember(number, step, is_marked=new.is_cleanup)
+            step.new, self._once = new, step
             stored.next_number += 1
             return
         if self._is_short_of_time(new):
             stored.notes.append(StepNote(number, Note.SHORT_OF_TIME))
-        self.waits_for = new
+        self.waits_for, self._last_handled = new, step.handled
         raise handlers.Suspended
+
+    def _remember(self, number: int, step: Step, *, is_marked: bool) -> None:
+        if is_marked or step.handled or step.may_be_cleanup:
+            self._in_handlers[number] = step, is_marked
+
+    def _begin_once(self, new: NewStep) -> None:
+        self._repeated(lambda: store_costs(self._queue, [self._attempt]))
+        refusal = self._repeated(lambda: self._queue.runtime.begin_once(replace(self._attempt.claim), new))
+        if refusal is not None:
+            raise handlers.Failed(refusal, retryable=False)
 
     def _is_short_of_time(self, step: NewStep) -> bool:
         now = time.time() if self.settings.clock is None else self.settings.clock.now
@@ -149,7 +183,7 @@ class Replay:
     def store(self, step: Step) -> Future[None]:
         """Begin to store what the function of a new `once` has returned. Afterwards, the step has its `items`."""
         if step.storing is None:
-            step.storing = self._threads.submit(self._store, step)
+            step.storing = self._submit(self._store, step)
         return step.storing
 
     def _store(self, step: Step) -> None:
@@ -190,16 +224,23 @@ class Replay:
                 with suppress(RecoveryError):
                     yield from self._load()
             if self._stored is not None:
-                self._stored.notes += (StepNote(number, Note.NOT_REACHED) for number in self._stored.unreached())
+                self._stored.reach_end()
 
-    def notes(self, failed_step: int | None) -> list[StepNote]:
-        """Return what this run has noticed. `failed_step` is the one whose failure the handler has not caught."""
-        notes = [] if self._stored is None else list(self._stored.notes)
+    def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
+        """Return what this run has noticed, and let go of its exceptions.
+
+        `raised` has ended the run. `anew_after` is the step whose CallFailed that is, unless it is wrapped.
+        """
+        notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
             self._warn(warnings)
-        for number, failures in self._cleanups.items():
-            if failed_step is not None and number > failed_step and (failures is None or failed_step in failures):
+        ending = set(map(id, (*chain_of(raised, "__context__", "__cause__"), *self._last_handled)))
+        for number, (step, is_marked) in self._in_handlers.items():
+            if any(id(error) in ending for error in step.handled) != is_marked:
+                notes.append(StepNote(number, Note.UNMARKED if is_marked else Note.MARKED))
+            if number > (anew_after or number) and (step.may_be_cleanup or anew_after in failed_steps(step.handled)):
                 notes.append(StepNote(number, Note.CLEANUP))
+        self._in_handlers, self._last_handled, self._once = {}, [], None
         return notes
 
     def _warn(self, notes: Sequence[StepNote]) -> None:
@@ -266,14 +307,14 @@ class Replay:
 
     def _load(self) -> Waits:
         if self._stored is None:
-            yield (reading := self._threads.submit(self._repeated, self._read))
+            yield (reading := self._submit(self._repeated, self._read))
             self._stored = StoredSteps(reading.result())
 
     def _make_whole(self, items: list[StepItem]) -> Waits:
         """Add the values that were left out for their size."""
         number = items[0].step
         if not _is_whole(items):
-            yield (reading := self._threads.submit(self._repeated, lambda: self._read(number)))
+            yield (reading := self._submit(self._repeated, lambda: self._read(number)))
             items[:] = reading.result()
         if not _is_whole(items):
             raise handlers.Failed(DELETED.format(step=number, task=_to_retry(self._attempt.claim)), retryable=False)
@@ -282,15 +323,31 @@ class Replay:
         claim = replace(self._attempt.claim)  # A resumption must not change it while it is compared with its row.
         return self._queue.runtime.steps(claim, number)
 
+    def _submit(self, function: Callable[..., R], *arguments: Any) -> Future[R]:
+        """A handler that may hold a lock must not queue up behind the steps that wait for that lock."""
+        return (self._spare_threads if has_connection(self._attempt) else self._threads).submit(function, *arguments)
+
+    def _check_own_lock(self) -> None:
+        """Nobody would ever release it. Transactions that SQLAlchemy has not begun cannot be seen."""
+        task, runtime = self._attempt.claim.task_id[:12], self._queue.runtime
+        if has_transaction_on(self._attempt, None if runtime.is_service else runtime.url):
+            logger.warning("Warning: Task %s fails: %s. %s", task, OWN_LOCK, CLOSE_IT)
+            raise handlers.Failed(OWN_LOCK, CLOSE_IT, retryable=False)
+        if not self._has_warned_of_lock:
+            self._has_warned_of_lock = True
+            logger.warning("Warning: Task %s: a step waits for a lock. Check that its handler does not hold it.", task)
+
     def _repeated(self, call: Callable[[], R]) -> R:
         """Wait out an outage, as for a result. The keeper reports it."""
         attempt = self._attempt
         while True:
             try:
                 return call()
-            except NO_ANSWER:
+            except NO_ANSWER as error:
                 if attempt.ending is not None or (attempt.interruption is not None and attempt.is_worker_stopping()):
                     raise
+                if isinstance(error, Busy) and not isinstance(error, RateLimited):
+                    self._check_own_lock()
                 time.sleep(PAUSE_SECONDS)
 
 

@@ -10,19 +10,22 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Literal, ParamSpec, Self, TypedDict, TypeVar, Unpack, overload
 
 from recovery import handlers
-from recovery.errors import CallFailed, InvalidEnvelope
+from recovery.errors import InvalidEnvelope
 from recovery.model.durations import Duration
 from recovery.model.messages import Message, Payload
-from recovery.model.workflows.arguments import function_name, hash_arguments
+from recovery.model.validation import BATCH_MAX
+from recovery.model.workflows.arguments import Subject, function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
 from recovery.model.workflows.stored_steps import WantedStep
 from recovery.worker import wanted_steps
+from recovery.worker.causes import chain_of
 from recovery.worker.replay import Replay, Step, value_of
 
 P = ParamSpec("P")
@@ -53,6 +56,12 @@ class _Run:
     replay: Replay
     place: object
     is_in_step: bool = False
+    outer_errors: set[int] = field(default_factory=lambda: set(map(id, chain_of(sys.exception(), "__context__"))))
+    """The ids of those that were being handled before the handler was called."""
+
+    def handled_errors(self) -> list[BaseException]:
+        """Return the exceptions that have led to the `except`, `finally` or `with` that the handler is in."""
+        return [error for error in chain_of(sys.exception(), "__context__") if id(error) not in self.outer_errors]
 
     @contextmanager
     def one_step(self, *, is_in_place: bool = True) -> Iterator[None]:
@@ -92,7 +101,9 @@ class _Naming:
 
     def _wanted_once(self, function: partial[Any], *, is_strict: bool = False) -> WantedStep:
         name, arguments = function_name(function), hash_arguments(function)
-        return wanted_steps.once(self._name, name, arguments, self._run.replay.settings, is_strict=is_strict)
+        wanted = wanted_steps.once(self._name, name, arguments, self._run.replay.settings, is_strict=is_strict)
+        wanted.subject = Subject.of(function)
+        return wanted
 
 
 class Steps(_Naming):
@@ -119,7 +130,7 @@ class Steps(_Naming):
 
         Raises CallFailed for the first one that is not done.
         """
-        listed = list(messages)
+        listed = _listed(messages)
         items = self._take(partial(wanted_steps.call, self._name, listed, self._run.replay.settings)) if listed else []
         return list(map(value_of, items))
 
@@ -175,7 +186,7 @@ class Steps(_Naming):
         return value_of(self._take(partial(self._wanted_once, call), call)[0])
 
     def _take(self, wanted: Callable[[], WantedStep], function: Callable[[], Any] | None = None) -> list[StepItem]:
-        replay, failures = self._run.replay, _failures_being_handled()
+        replay, failures = self._run.replay, self._run.handled_errors()
         with self._run.one_step(is_in_place=self._place() == self._run.place):
             with replay.guarded():
                 step = Step(wanted(), failures)
@@ -204,7 +215,7 @@ class AsyncSteps(_Naming):
 
     def call_all(self, messages: Iterable[Message]) -> Coroutine[Any, Any, list[Any]]:
         """See `Steps.call_all`."""
-        if not (listed := list(messages)):
+        if not (listed := _listed(messages)):
             return asyncio.sleep(0, [])
         wanted = partial(wanted_steps.call, self._name, listed, self._run.replay.settings)
         return self._begin(wanted, lambda items: list(map(value_of, items)))
@@ -264,7 +275,7 @@ class AsyncSteps(_Naming):
         function: Callable[[], Any] | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Without this check, a forgotten `await` would skip a question in silence."""
-        replay, failures = self._run.replay, _failures_being_handled()
+        replay, failures = self._run.replay, self._run.handled_errors()
         if replay.unfinished is not None:
             replay.fail(replay.unfinished)
         # Behind a decorator, the handler's asyncio task did not exist yet when this object was made.
@@ -287,7 +298,7 @@ class AsyncSteps(_Naming):
         return take()
 
     async def _take(
-        self, wanted: Callable[[], WantedStep], failures: set[int], function: Callable[[], Any] | None
+        self, wanted: Callable[[], WantedStep], failures: list[BaseException], function: Callable[[], Any] | None
     ) -> list[StepItem]:
         replay = self._run.replay
         with replay.guarded():
@@ -325,13 +336,6 @@ def _asyncio_task() -> object:
     return asyncio._get_running_loop() and asyncio.current_task()
 
 
-def _failures_being_handled() -> set[int]:
-    """Return the steps whose CallFailed has led to the `except`, `finally` or `with` that the handler is in."""
-    errors, seen, steps = [sys.exception()], set(), set()
-    while errors:
-        if (error := errors.pop()) is not None and id(error) not in seen:
-            seen.add(id(error))
-            errors += [error.__context__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else ())]
-            if isinstance(error, CallFailed) and error.step is not None:
-                steps.add(error.step)
-    return steps
+def _listed(messages: Iterable[Message]) -> list[Message]:
+    """One more than the limit is enough to refuse them."""
+    return list(islice(messages, BATCH_MAX + 1))

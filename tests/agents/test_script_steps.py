@@ -74,6 +74,8 @@ def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
         ("ask boss", "failed", "required: QUESTION"),
         ("ask firm Go?", "failed", "cannot ask 'firm'"),
         ("call code --payload 1", "failed", "must be a JSON object"),
+        ("call code --each $(yes x | head -n 10001 > rows; echo rows)", "failed", "at most 10000 lines"),
+        ("call code --each $(printf '{}\\r\\n \\n\\rx' > rows; echo rows)", "failed", "line 4 of --each"),
         ("call code --each $(echo name,age > rows; echo rows)", "failed", "line 1 of --each must be a JSON object"),
         ("call code --payload $(printf 1%05000d 0)", "failed", "too many digits"),
         ("call code Fix --max-attempts 0", "failed", "from 1 to 10"),
@@ -193,3 +195,25 @@ def test_11_6_the_output_of_a_command_is_stored_after_a_cancel(queue, run, tmp_p
     assert run(script).state == "cancelled"
     queue.retry(task.task_id)
     assert (run(script).state, (tmp_path / "effects").read_text()) == ("done", "77\n")
+
+
+@on_sqlite
+def test_11_8_a_retry_names_a_command_of_once_that_had_begun(queue, run):
+    task = run("recovery once -- sh -c 'exit 65'")
+    assert queue.retry(task.task_id).warnings == (
+        "the function of step 1 ('sh') had begun, so a retry may repeat its effect",
+    )
+
+
+@on_sqlite
+def test_11_25_a_script_that_goes_on_without_its_cleanup_needs_attention(queue, run):
+    def decline(payload):
+        raise Permanent
+
+    script = "recovery call ship it || { recovery once -- echo refund; exit 65; }"
+    run(script)
+    run_claimable(queue, decline, queues=["ship"])
+    queue.retry(run(script).task_id)
+    run_claimable(queue, lambda payload: "shipped", queues=["ship"])
+    assert run(script).result == "shipped"
+    assert [concern.kind for concern in queue.overview().attention] == ["steps_differ"]

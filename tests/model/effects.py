@@ -18,11 +18,16 @@ import sqlalchemy as sa
 from recovery import App, CallFailed, WrongState, handlers
 from recovery.handlers import Permanent, Stopped
 from recovery.worker import Worker
+from recovery.worker.rehearsal import FAILS, rehearse
 
 PEOPLE = ("ann", "bob", "eve")
 FAULTS = ("is flaky", "raises after", "is stopped", "is cancelled", "is overtaken")
 WAIT_SECONDS = 100
 QUEUES = ("request", "part", "pay", "other")
+
+
+class Account:
+    """An argument that is not JSON."""
 
 
 @dataclass(eq=False)
@@ -36,6 +41,9 @@ class Node:
     options: dict = field(default_factory=dict)
     is_named: bool = False
     words: int = 0
+    wraps: bool = False
+    has_bug: bool = False
+    takes_object: bool = False
 
     def walk(self):
         yield self
@@ -80,6 +88,11 @@ class World:
         share = self.dice.choice([0, 0, 0.5, 1, 1])
         for node in self.program.walk():
             node.is_named = self.dice.random() < share
+        self.slips = random.Random(f"slips {seed}")
+        for node in self.program.walk():
+            node.wraps, node.has_bug = (self.slips.random() < 0.4 for _ in range(2))
+            node.takes_object = node.is_named and self.slips.random() < 0.5
+        self.is_rehearsing, self.undone = False, set()
         self.parts = {node.label: node for node in self.program.walk() if node.kind == "part"}
         self.paid, self.keys, self.not_before = defaultdict(list), defaultdict(set), {}
         self.excuses, self.taken_anew, self.problems, self.events = Counter(), set(), [], Counter()
@@ -100,6 +113,12 @@ class World:
     def handle(self, payload, task):
         if payload["part"] is not None:
             self.run_block(self.parts[payload["part"]].body, task, payload["who"], [])
+            self.reach_end()
+
+    def reach_end(self):
+        """Code after all steps may have any effect."""
+        if self.is_rehearsing:
+            self.problems.append("doctor has run a handler to its end")
 
     def run_block(self, nodes, task, who, trail):
         """`trail` has the effects of this run so far, and the seconds that it has slept after each."""
@@ -125,10 +144,18 @@ class World:
 
     def run_guarded(self, node, task, who, trail):
         try:
+            if node.has_bug and all(each.is_named for each in self.program.walk() if each is not self.program):
+                self.events["bug"] += 1
+                raise KeyError(node.label)
             self.run_block(node.body, task, who, trail)
-        except CallFailed:
+        except Exception as error:
             if node.kind == "except":
                 self.run_block(node.cleanup, task, who, trail)
+                if isinstance(error, KeyError) and not self.is_rehearsing:
+                    self.undone.add(f"{node.cleanup[0].label} {who}")
+            if node.wraps and isinstance(error, CallFailed):
+                self.events["wrapped"] += 1
+                raise RuntimeError(node.label) from error
             raise
         finally:
             if node.kind == "finally":
@@ -146,14 +173,21 @@ class World:
             receipt = task.call("part", {"part": node.label, "who": who}) or label
         else:
             slept_until = self.paid[trail[-2]][0] + WAIT_SECONDS if trail[-1:] == [WAIT_SECONDS] else 0
-            self.not_before.setdefault(label, max(slept_until, self.clock.now + node.options.get("delay", 0)))
-            if node.kind == "once":
+            if not self.is_rehearsing:
+                self.not_before.setdefault(label, max(slept_until, self.clock.now + node.options.get("delay", 0)))
+            if node.kind == "once" and node.takes_object:
+                receipt = task.once(self.pay_into, Account(), label)
+            elif node.kind == "once":
                 receipt = task.once(self.pay, label)
             else:
                 receipt = task.call("pay", {"label": label, "words": node.words}, **node.options)
         if receipt != label or (node.kind in ("once", "call") and not self.paid[label]):
             self.problems.append(f"{label} is missing: its step returned {receipt}")
         trail[:] = [label] if self.paid.get(label) else []
+
+    def pay_into(self, _account, label):
+        self.events["not JSON"] += 1
+        return self.pay(label)
 
     def pay(self, label, claim=None):
         fault = self.dice.choice(self.faults) if self.dice.random() < self.fault_rate else None
@@ -209,6 +243,22 @@ class World:
             self.queue.cancel(self.request)
         else:
             self.clock.advance(WAIT_SECONDS / 2)
+
+    def doctor(self):
+        """It has no effect, and finds no step that differs."""
+        before, self.is_rehearsing = (self.queue.tasks(), sum(map(len, self.paid.values()))), True
+        for prediction in rehearse(self.queue, self.app, ["request", "part"]):
+            self.events["doctor"] += 1
+            if prediction.outcome == FAILS and "differs" in prediction.reason:
+                self.problems.append(f"doctor refuses the handler: {prediction.reason}")
+        self.is_rehearsing = False
+        if before != (self.queue.tasks(), sum(map(len, self.paid.values()))):
+            self.problems.append("doctor has changed something")
+
+    def mend(self):
+        """Deploy the fix of the bug that has failed the request."""
+        for node in self.program.walk():
+            node.has_bug = node.has_bug and f"'{node.label}'" not in self.latest().reason
 
     def attention(self, kind):
         return sum(concern.count for concern in self.queue.overview().attention if concern.kind == kind)
@@ -306,14 +356,20 @@ class World:
             if "differs" in (task.reason or "") or "new step" in (task.reason or ""):
                 self.problems.append(f"the handler was refused: {task.reason}")
                 break
+            if self.slips.random() < 0.15:
+                self.doctor()
             if self.fault_rate and self.dice.random() < 0.12:
                 self.dice.choice(accidents)()
             elif task.reason is None:
                 self.work()
             else:
+                self.mend()
                 self.dice.choice([self.retry, self.resolve])()
         else:
             self.problems.append(f"the request does not end: {self.queue.explain(self.latest().task_id)}")
+        is_changed = self.events["restore"] or self.events["deploy"] or self.events["names"]
+        if self.undone and not (is_changed or self.attention("steps_differ")):
+            self.problems.append(f"the request has gone on in silence after the cleanups {self.undone}")
         return self.problems + self.repeats()
 
     def repeats(self):

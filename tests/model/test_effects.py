@@ -27,11 +27,13 @@ def live_through(seeds, new_migrated):
 
 def test_11_no_effect_repeats_comes_early_or_is_missing(new_migrated):
     events = live_through(range(8), new_migrated)
-    assert all(events[name] for name in ("retry", "restore", "deploy", "is stopped", "is cancelled"))
+    assert all(events[name] for name in ("retry", "restore", "deploy", "is stopped", "is cancelled", "doctor"))
 
 
 @pytest.mark.proof
 @pytest.mark.parametrize("first_seed", [100, 200])
 def test_11_the_same_for_many_seeds(new_migrated, first_seed):
     events = live_through(range(first_seed, first_seed + 40), new_migrated)
-    assert all(events[name] for name in ("resolve", "names", "is overtaken", "raises after"))
+    assert all(
+        events[name] for name in ("resolve", "names", "is overtaken", "raises after", "bug", "wrapped", "not JSON")
+    )

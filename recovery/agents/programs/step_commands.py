@@ -12,9 +12,11 @@ to the worker through files in the folder `steps` of the run, which a later work
 from __future__ import annotations
 
 import argparse
+import codecs
 import fcntl
 import json
 import os
+import re
 import signal
 import sys
 import time
@@ -28,8 +30,11 @@ DESCRIPTIONS: Final = {
     "once": "Run a command, and store what it prints. A replay prints that instead of running it again.",
 }
 EACH_BYTES_MAX: Final = 256 * 1024 * 1024
+BATCH_MAX: Final = 10_000
 JSON_DEPTH_MAX: Final = 32
 """As in `recovery.model.validation`, which this file cannot import."""
+LINE: Final = re.compile(rb"(?<![^\r\n])[^\S\r\n]*+\S[^\r\n]*")
+"""One that is not blank."""
 REPLAYED: Final = (
     "This is a step of a script under `recovery work`. After each wait the script runs again from the top, and the "
     "steps that it has taken print their results at once."
@@ -107,10 +112,20 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
     if len(content) > EACH_BYTES_MAX:
         raise ValueError(f"--each takes at most {EACH_BYTES_MAX} bytes")
     try:
-        content = content.decode(json.detect_encoding(content)).encode()
+        decoder = codecs.getincrementaldecoder(json.detect_encoding(content))()
+        parts = (content[start : start + 2**20] for start in range(0, len(content), 2**20))
+        content = b"".join([*(decoder.decode(part).encode() for part in parts), decoder.decode(b"", True).encode()])
     except UnicodeError:
         raise ValueError("the file of --each is not text in UTF-8") from None
-    return [(number, line) for number, line in enumerate(content.splitlines(), 1) if line.strip()]
+    lines: list[tuple[int, bytes]] = []
+    number, end = 1, 0
+    for line in LINE.finditer(content):
+        if len(lines) == BATCH_MAX:
+            raise ValueError(f"--each takes at most {BATCH_MAX} lines. Split them among several steps")
+        newlines, returns, both = (content.count(ending, end, line.start()) for ending in (b"\n", b"\r", b"\r\n"))
+        number, end = number + newlines + returns - both, line.end()
+        lines.append((number, line[0]))
+    return lines
 
 
 def parse_payload(text: str | bytes, place: str) -> Any:

@@ -192,7 +192,7 @@ def _looked_up(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[
     """A script has no `except`, so any step without a name may be a cleanup."""
     replay = current_replay()
     with replay.guarded():
-        step = Step(wanted(), is_cleanup_for=None if name is None else ())
+        step = Step(wanted(), may_be_cleanup=name is None)
         for future in replay.look_up(step):
             yield from _finished(future)
     return step

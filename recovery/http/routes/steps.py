@@ -13,6 +13,7 @@ from recovery.errors import Fenced
 from recovery.http.context import Context
 from recovery.http.fields import (
     ANY,
+    FLAG,
     Field,
     Fields,
     checked_by,
@@ -66,6 +67,7 @@ NEXT_STEP: Final = replace(EXISTING_STEP, schema=INTEGER | {"minimum": FIRST_STE
 NAME: Final = checked_by(KEY, checked_text)
 STEP_NAME: Final = NAME.described("The name by which later runs find the step.")
 ARGUMENTS: Final = NAME.described("For `once`, a hash of its arguments. For a call, its task function.")
+IS_CLEANUP: Final = FLAG.described("Whether the handler is handling an exception.")
 STEP_ITEM: Final = routes.named("StepItem", schema_of(StepItem))
 
 
@@ -97,7 +99,7 @@ FIELDS_BY_KIND: Final[dict[str, Fields]] = {
     },
     StepKind.SLEEP: {"seconds": Field(NUMBER).described("For `sleep`.")},
 }
-IDENTITY: Final[Fields] = {"step_name": STEP_NAME, "arguments": ARGUMENTS}
+IDENTITY: Final[Fields] = {"step_name": STEP_NAME, "arguments": ARGUMENTS, "is_cleanup": IS_CLEANUP}
 KEPT: Final = checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=-1)).described(
     "A negative step: take this kept one, of any kind, in place of a new one."
 )
@@ -114,7 +116,8 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
     else:
         raise Problem(422, f"step must be an object whose kind is one of {', '.join(FIELDS_BY_KIND)}.", "step")
     values = read_strictly({**HEAD, **fields, **IDENTITY}, item, context)
-    return replace(build(values, claim, context), name=values.get("step_name"), arguments=values.get("arguments"))
+    step = replace(build(values, claim, context), is_cleanup=values.get("is_cleanup", False))
+    return replace(step, name=values.get("step_name"), arguments=values.get("arguments"))
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
@@ -140,8 +143,8 @@ def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep
     return new_steps.call_step(claim.task_id, number, values.get("messages", []), settings)
 
 
-NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in (Note.FAILED, Note.LATE)]
-"""The other two are the database's own findings."""
+NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in (Note.FAILED, Note.LATE, Note.BEGUN)]
+"""The others are the database's own findings."""
 NOTE_FIELDS: Final[Fields] = {
     "step": checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=NUMBER_MAX)).required(),
     "kind": Field({"enum": NOTE_KINDS}).required(),
@@ -186,6 +189,17 @@ def list_steps(
     return Answer([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
+REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string", "null"]}}, "required": ["refusal"]}
+
+
+@routes.add("POST", "/claims/begin", {200: ("With a `refusal`, the budget is spent: fail the task.", REFUSAL)})
+def begin_once(
+    context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
+) -> Response:
+    """Record that the function of a new step begins, so that a retry can warn of it. It may be repeated."""
+    return Answer({"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))})
+
+
 @routes.add("POST", "/claims/once", {204: ("It is stored.", None)})
 def add_once(
     context: Context,
@@ -195,10 +209,11 @@ def add_once(
     value: Annotated[Any, ANY],
     step_name: Annotated[str | None, STEP_NAME] = None,
     arguments: Annotated[str | None, ARGUMENTS] = None,
+    is_cleanup: Annotated[bool, IS_CLEANUP] = False,
 ) -> Response:
     """Store the result of a function as a step. It may be repeated."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
-    context.queue.runtime.add_once(claim, replace(step, name=step_name, arguments=arguments))
+    context.queue.runtime.add_once(claim, replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup))
     return Response(status_code=204)
 
 

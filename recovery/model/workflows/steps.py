@@ -9,6 +9,7 @@ from typing import Final
 
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.inputs.messages import NewMessage
+from recovery.model.workflows.arguments import HASH_CHARACTERS
 
 CALL_PREFIX: Final = "recovery:call:"
 """The message id of a call or question goes on with TASK:STEP:ITEM."""
@@ -32,6 +33,13 @@ class Note(StrEnum):
     ADOPTED = "adopted"
     FAILED = "uncaught"
     CLEANUP = "cleanup"
+    """A retry forgets the step, and takes it anew."""
+    MARKED = "marked_cleanup"
+    UNMARKED = "unmarked_cleanup"
+    """These two change `is_cleanup` of a stored step."""
+    BEGUN = "begun"
+    CLEANUP_SKIPPED = "cleanup_skipped"
+    NOT_COMPARABLE = "not_comparable"
     CHANGED = "changed"
     SHORT_OF_TIME = "short_of_time"
     NOT_STORED = "not_stored"
@@ -44,7 +52,15 @@ class Note(StrEnum):
     LATE = "late"
 
 
-DIFFERENCES: Final = (Note.OTHER_ARGUMENTS, Note.UNKNOWN_ARGUMENTS, Note.NAME_DROPPED, Note.RENAMED, Note.NOT_REACHED)
+DIFFERENCES: Final = (
+    Note.OTHER_ARGUMENTS,
+    Note.UNKNOWN_ARGUMENTS,
+    Note.NOT_COMPARABLE,
+    Note.NAME_DROPPED,
+    Note.RENAMED,
+    Note.NOT_REACHED,
+    Note.CLEANUP_SKIPPED,
+)
 """The ways in which a run can differ from its stored steps, and go on. Each may have skipped or repeated an effect."""
 REMARKS: Final[dict[str, str]] = {
     Note.CHANGED: "its payload or arguments have changed since; the stored step counts",
@@ -52,6 +68,8 @@ REMARKS: Final[dict[str, str]] = {
     Note.NOT_STORED: "its function has returned, but the value could not be stored",
     Note.OTHER_ARGUMENTS: "a later run had other arguments, and got the stored result",
     Note.UNKNOWN_ARGUMENTS: "it got its name later, and its arguments could not be compared",
+    Note.NOT_COMPARABLE: "its arguments do not tell it from another step, so a replay may have mixed up their results",
+    Note.CLEANUP_SKIPPED: "a later run went on without the cleanup, which may have undone an earlier step",
     Note.NAME_DROPPED: "a later run took it without its name",
     Note.RENAMED: "a later run took a new step with the same content under another name",
     Note.INTERRUPTED: "its function was interrupted, and may have had its effect before it ran again",
@@ -63,7 +81,7 @@ REMARKS: Final[dict[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class StepNote:
-    """What a run has noticed about a step. Only `adopted` has a `name`: the one that an unnamed step gets."""
+    """What a run has noticed about a step. `name` is the one that it gets by `adopted`, or the function of `begun`."""
 
     step: int
     kind: Note
@@ -75,7 +93,8 @@ class NewStep:
     """A step that was checked and encoded.
 
     A call or question has `messages`, a sleep has `seconds`, and `once` has a `function` and a `value` in canonical
-    JSON. A step with `kept` is the kept step of that number, which takes the next place.
+    JSON. A step with `kept` is the kept step of that number, which takes the next place. A step `is_cleanup` if
+    the handler is handling an exception.
     """
 
     number: int
@@ -87,6 +106,7 @@ class NewStep:
     name: str | None = None
     arguments: str | None = None
     kept: int | None = None
+    is_cleanup: bool = False
 
     def contents(self) -> list[str]:
         """Return what each item must have in common with the stored one."""
@@ -105,7 +125,9 @@ class StepItem:
 
     `value` is canonical JSON: a result, the reason of a call that is not done, or the time to wake. It is None while a
     call is open, and if it was left out for its size. A negative `step` is one that a retry has kept for later.
-    `comment` is what a person has written beside an answer.
+    `comment` is what a person has written beside an answer. A step `is_cleanup` if the last run that reached it was
+    handling the exception that ended that run. `forgotten_cleanups` has a `cleanup_hash` for each step that was taken
+    for this one's failure, and that a retry takes anew, with spaces between them.
     """
 
     step: int
@@ -118,6 +140,8 @@ class StepItem:
     name: str | None = None
     arguments: str | None = None
     comment: str | None = field(default=None, repr=False)
+    is_cleanup: bool = False
+    forgotten_cleanups: str | None = field(default=None, repr=False)
 
     @property
     def target(self) -> str:
@@ -128,6 +152,11 @@ class StepItem:
 def content_of(message: NewMessage) -> str:
     """Return the content of an encoded call or question."""
     return f"{content_hash(message.payload)}:{message.queue}"
+
+
+def cleanup_hash(kind: str, name: str | None, content: str, arguments: str | None) -> str:
+    """Return that by which a forgotten cleanup is recognised when it is taken anew."""
+    return content_hash(f"{kind} {content} {(arguments or '')[:HASH_CHARACTERS]}" if name is None else name)[:16]
 
 
 def step_order(number: int) -> tuple[bool, int]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from recovery.model.workflows.arguments import differ, is_complete
+from recovery.model.workflows.arguments import Subject, comparable, differ, hashes_in, is_complete
 from recovery.model.workflows.steps import (
     FIRST_STEP,
     NewStep,
@@ -14,6 +14,7 @@ from recovery.model.workflows.steps import (
     StepItem,
     StepKind,
     StepNote,
+    cleanup_hash,
     step_order,
     step_title,
 )
@@ -46,6 +47,7 @@ class WantedStep:
     may_change: bool = False
     has_strict_arguments: bool = False
     seconds: float = 0.0
+    subject: Subject | None = field(default=None, repr=False)
 
     @cached_property
     def contents(self) -> list[str]:
@@ -75,18 +77,54 @@ class StoredSteps:
         self._by_name = {items[0].name: number for number, items in self._ahead.items() if items[0].name is not None}
         self._unnamed: dict[int, None] = dict.fromkeys(number for number in self.unreached() if number > 0)
         self._used_names: set[str] = set()
+        self._cleanups = [number for number, items in self._ahead.items() if items[0].is_cleanup]
+        self._forgotten: dict[str, int] = {}
+        """The failed step of each cleanup that a retry has forgotten, and that this run has not taken anew."""
+        self._incomparable: dict[tuple[object, ...], tuple[int, Subject]] = {}
+        """The first unnamed `once` that was replayed with each function and incomplete hash."""
         self.next_number = max([FIRST_STEP - 1, *self._ahead]) + 1
         self.notes: list[StepNote] = []
 
-    def reach(self, wanted: WantedStep) -> Items:
+    def reach(self, wanted: WantedStep, *, is_cleanup: bool = False) -> Items:
         """Return the stored or kept step that a handler asks for, or nothing if it is new. Raises Mismatch."""
         number = self._find_unnamed(wanted) if wanted.name is None else self._find_named(wanted, wanted.name)
-        return [] if number is None else self.take(number)
+        items = [] if number is None else self.take(number)
+        if wanted.name is None and wanted.subject is not None:
+            self._note_if_incomparable(wanted, wanted.subject, items)
+        if not items and wanted.kind is StepKind.ONCE:  # Any other new step ends the run, and is reached by the next.
+            self._forgotten.pop(cleanup_hash(wanted.kind, wanted.name, wanted.targets[0], wanted.arguments), None)
+        if not items and not is_cleanup:
+            self._note_skipped_cleanups()
+        return items
+
+    def reach_end(self) -> None:
+        """Note what a handler that has returned has left out."""
+        self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
+        self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
+        self._note_skipped_cleanups()
+
+    def _note_skipped_cleanups(self) -> None:
+        skipped, self._cleanups = [number for number in self._cleanups if number in self._ahead], []
+        self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
+
+    def _note_if_incomparable(self, wanted: WantedStep, subject: Subject, items: Items) -> None:
+        """If only their order tells two steps apart, a replay may give one the result of the other."""
+        function, arguments = (wanted.targets[0], subject.code), wanted.arguments or ""
+        for hashed in hashes_in(arguments):
+            number, earlier = self._incomparable.get((*function, hashed), (0, subject))
+            if subject.may_differ_from(earlier):
+                self.notes.append(StepNote(number, Note.NOT_COMPARABLE))
+        if items and not is_complete(hashed := comparable(items[0].arguments, arguments)[1]):
+            self._incomparable.setdefault((*function, hashed), (items[0].step, subject))
 
     def take(self, number: int) -> Items:
         """Return a step by its number, and count it as reached."""
         self._unnamed.pop(number, None)
-        return self._ahead.pop(number)
+        first, *_ = items = self._ahead.pop(number)
+        if self._forgotten:
+            self._forgotten.pop(cleanup_hash(first.kind, first.name, first.content, first.arguments), None)
+        self._forgotten |= dict.fromkeys((first.forgotten_cleanups or "").split(), number)
+        return items
 
     def unreached(self) -> list[int]:
         """Return the numbers of the unnamed steps that the run has left out so far. Named ones may be removed."""
@@ -173,7 +211,8 @@ class StoredSteps:
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
                 continue
-            if wanted.kind is not StepKind.ONCE or (is_complete(wanted.arguments) and is_complete(items[0].arguments)):
+            hashes = comparable(items[0].arguments, wanted.arguments or "")
+            if wanted.kind is not StepKind.ONCE or all(map(is_complete, hashes)):
                 return number
             if wanted.name is None:
                 raise Mismatch(

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import sqlalchemy as sa
 
-from recovery.model.workflows.steps import FIRST_STEP
+from recovery.model.workflows.steps import FIRST_STEP, cleanup_hash
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.tasks.retry_plans import RetryPlan
 
@@ -45,9 +45,15 @@ class RetriedStepRepository(Repository):
         """Give a retry the steps of its plan: those up to the failed one as they are, and the kept ones after them."""
         steps = self.tables.steps
         places = {number: -place for place, number in enumerate(plan.kept, 1)}
-        rows = self.execute(sa.select(steps).where(steps.c.number == plan.task.number))
-        copied = (row for row in rows if row.step not in plan.anew)
-        self.insert(steps, [row._asdict() | {"number": new, "step": places.get(row.step, row.step)} for row in copied])
+        rows = self.execute(sa.select(steps).where(steps.c.number == plan.task.number)).all()
+        forgotten = (row for row in rows if row.step in plan.anew and row.item == 0)
+        hashes = {cleanup_hash(row.kind, row.name, row.content, row.arguments) for row in forgotten}
+        copies = []
+        for row in (row for row in rows if row.step not in plan.anew):
+            copies.append(row._asdict() | {"number": new, "step": places.get(row.step, row.step)})
+            if hashes and (row.step, row.item) == (plan.resume_at, 0):
+                copies[-1]["forgotten_cleanups"] = " ".join(sorted({*hashes, *(row.forgotten_cleanups or "").split()}))
+        self.insert(steps, copies)
 
     def replace_calls(self, number: int, calls: Mapping[str, str]) -> None:
         """Let the steps of a task name other calls. `calls` has the new task ids by the old ones."""

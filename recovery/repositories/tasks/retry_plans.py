@@ -11,10 +11,10 @@ import sqlalchemy as sa
 
 from recovery.errors import Unauthorized
 from recovery.model import states
-from recovery.model.encoding.canonical import retry_id
-from recovery.model.messages import Task
+from recovery.model.encoding.canonical import retried_task_id, retry_id
+from recovery.model.messages import QUESTION_ATTEMPTS, Task
 from recovery.model.validation import is_text_key
-from recovery.model.workflows.steps import Note, StepItem, step_order, step_title
+from recovery.model.workflows.steps import Note, StepItem, StepKind, step_order, step_title
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.entries import CANCEL, RESOLVE, RETRY, TASK, EntryRow, Kind, kind_of
 from recovery.repositories.rows import NumberedRow, Row, TaskRow
@@ -33,6 +33,16 @@ class PlannedTaskRow(NumberedRow):
     claimed_at: float | None
     available_at: float
     caller: int | None
+    root: int | None
+
+
+class DoneCallRow(Row):
+    """A call that is done."""
+
+    task_id: str
+    message_id: str
+    queue: str
+    caller: int
 
 
 class StepRow(Row):
@@ -50,6 +60,8 @@ class StepRow(Row):
 class PlannedStepRow(StepRow, NumberedRow):
     """The same with the number of the task that has taken it."""
 
+    is_cleanup: bool | None
+
 
 @dataclass(eq=False)
 class RetryPlan:
@@ -60,6 +72,8 @@ class RetryPlan:
     entries: list[EntryRow]
     from_start: bool
     calls: list[RetryPlan] = field(default_factory=list)
+    stepless_calls: list[DoneCallRow] = field(default_factory=list)
+    """Release 688dd75 has deleted their steps."""
 
     def noted(self, kind: Note) -> set[int]:
         """Return the numbers of the steps that have this note."""
@@ -169,17 +183,38 @@ class RetryPlan:
             yield f"the task {how} while it ran, so a retry may repeat what it was doing"
         elif task.state == states.FAILED and task.max_attempts == task.attempts == 1 and not self.noted(Note.FAILED):
             yield "the task had begun its only attempt, so a retry may repeat its effect"
-        for number in sorted(self.noted(Note.INTERRUPTED) - {row.step for row in self.steps}):
-            yield f"the function of step {number} was interrupted, so a retry may repeat its effect"
-        for number in sorted(self.noted(Note.NOT_STORED)):
-            yield f"the value of step {number} could not be stored, so a retry runs its function again"
+        yield from self._unstored_functions()
+        if self.stepless_calls:
+            calls = "; ".join(sorted(call_title(call.queue, call.task_id) for call in self.stepless_calls))
+            yield f"these calls are done, but their steps were not kept, so a retry may repeat them: {calls}"
         if self.from_start:
             return
+        if task.state == states.FAILED and not self.noted(Note.FAILED) and (caught := self._caught_failures()):
+            yield f"a retry does not repeat these calls, whose failure the handler has caught: {self._listed(caught)}"
         if self.kept:
             yield f"a retry keeps these later steps, and does not redo what they undid: {self._listed(self.kept)}"
+        if cleanups := sorted({row.step for row in self.steps if row.is_cleanup} - self.anew - set(self.kept)):
+            yield f"a retry keeps these cleanups, and does not redo what they undid: {self._listed(cleanups)}"
         if self.anew:
             steps = self._listed(sorted(self.anew))
             yield f"a retry does not redo what these cleanups undid, and takes them anew if it reaches them: {steps}"
+
+    def _unstored_functions(self) -> Iterator[str]:
+        """Name each `once` that had begun, and has no stored value. Earlier releases note only how some ended."""
+        stored = {(row.step, row.content) for row in self.steps if row.kind == StepKind.ONCE}
+        begun = {entry.fence: entry.reason for entry in self.entries if entry.subject == Note.BEGUN}
+        interrupted = self.noted(Note.INTERRUPTED) - {row.step for row in self.steps}
+        refused = self.noted(Note.NOT_STORED)
+        for number in sorted({step for step, _ in begun.items() - stored} | interrupted | refused):
+            if number in refused:
+                yield f"the value of step {number} could not be stored, so a retry runs its function again"
+            else:
+                how = "was interrupted" if number in interrupted else f"({begun[number]!r}) had begun"
+                yield f"the function of step {number} {how}, so a retry may repeat its effect"
+
+    def _caught_failures(self) -> list[int]:
+        calls = (row for row in self.steps if row.kind == StepKind.CALL and 0 < row.step < self.resume_at)
+        return sorted({row.step for row in calls if row.state not in (None, states.DONE)})
 
     def _listed(self, numbers: Sequence[int]) -> str:
         items = defaultdict(list)
@@ -189,7 +224,7 @@ class RetryPlan:
 
 
 class RetryPlanRepository(Repository):
-    """Makes plans for many tasks at once, with three queries for each level of calls."""
+    """Makes plans for many tasks at once, with four queries for each level of calls."""
 
     def of_requests(self, task_ids: Sequence[str], *, from_start: bool = False) -> dict[str, RetryPlan]:
         """Return the plans of those tasks that can be retried. One that was retried stands for its latest retry."""
@@ -227,7 +262,7 @@ class RetryPlanRepository(Repository):
         # Each is looked up by itself: a join could read whole tables.
         of_task = (sa.select(tasks.c[name]).where(tasks.c.number == inbox.c.number).label(name) for name in columns)
         is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=len(from_start) == 1)
-        wanted = sa.select(*inbox.c["number", "task_id", "sender"], *of_task).where(is_wanted)
+        wanted = sa.select(*inbox.c["number", "task_id", "sender", "root"], *of_task).where(is_wanted)
         rows = self.fetch(PlannedTaskRow, wanted, **among_parameter("task_ids", list(from_start)))
         plans = {row.number: RetryPlan(row, [], [], from_start[row.task_id]) for row in rows}
         if not plans:
@@ -235,7 +270,7 @@ class RetryPlanRepository(Repository):
         numbers, is_one = among_parameter("numbers", list(plans)), len(plans) == 1
         called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
         state = sa.select(tasks.c.state).where(tasks.c.number == called).label("state")
-        items = sa.select(*steps.c["number", "step", "item", "kind", "content", "called", "name"], state)
+        items = sa.select(*steps.c["number", "step", "item", "kind", "content", "called", "name", "is_cleanup"], state)
         items = items.where(is_among(steps.c.number, "numbers", is_one=is_one))
         for row in sorted(self.fetch(PlannedStepRow, items, **numbers), key=lambda row: (row.step, row.item)):
             plans[row.number].steps.append(row)
@@ -243,7 +278,26 @@ class RetryPlanRepository(Repository):
         entries = entries.where(is_among(journal.c.number, "numbers", is_one=is_one))
         for entry in self.fetch(EntryRow, entries, **numbers):
             plans[entry.number].entries.append(entry)
+        self._add_stepless_calls({number: plan for number, plan in plans.items() if plan.steps})
         return {plan.task.task_id: plan for plan in plans.values()}
+
+    def _add_stepless_calls(self, plans: dict[int, RetryPlan]) -> None:
+        if not plans:
+            return
+        inbox, tasks = self.tables.inbox, self.tables.tasks
+        roots = list({plan.task.root or number for number, plan in plans.items()})
+        is_done = (tasks.c.state == states.DONE, tasks.c.max_attempts != QUESTION_ATTEMPTS)
+        of_call = (
+            sa.select(tasks.c[name]).where(tasks.c.number == inbox.c.number, *is_done).label(name)
+            for name in ("queue", "caller")
+        )
+        chains = sa.select(*inbox.c["task_id", "message_id"], *of_call)
+        chains = chains.where(is_among(inbox.c.root, "roots", is_one=len(roots) == 1))
+        called = {row.called for plan in plans.values() for row in plan.steps}
+        for call in self.fetch(DoneCallRow, chains, **among_parameter("roots", roots)):
+            # A result from `resolve` is a retry of the call, and has no step before its caller is retried.
+            if call.caller in plans and call.task_id not in called and retried_task_id(call.message_id) is None:
+                plans[call.caller].stepless_calls.append(call)
 
 
 def has_ended_badly(row: TaskRow | PlannedTaskRow | Task) -> bool:

@@ -22,6 +22,7 @@ from recovery.repositories.unit import Unit
 from recovery.repositories.workflows.approval_questions import ApprovalQuestionRepository, Asked
 
 NOT_APPROVED: Final = "not approved"
+RESTORED: Final = "The database was restored since the last question, so the task may have had its effect."
 NOT_SHOWN: Final = (
     "the payload cannot be shown whole for its approval. {problem} Send a reference in its place, such as a commit id."
 )
@@ -53,10 +54,19 @@ class ApprovalRepository(Repository):
             return self._end(claim, states.CANCELLED, _refusal(question.owner), question.owner)
         if (remark := self._why_void(asked, guard, row.now)) is not None:
             return self._ask(claim, guard, [remark, *self._progress(row)])
+        return Decision(states.RUNNING, self._as_approval(question))
+
+    def last_yes(self, task_id: str) -> Approval | None:
+        """Return the last yes for a task or for those that it retries, whether or not it still counts."""
+        task = self.lookups.stored(task_id)
+        for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
+            if asked is not None and asked.question.state == states.DONE and _answer_of(asked.question) == YES:
+                return self._as_approval(asked.question)
+        return None
+
+    def _as_approval(self, question: StoredTaskRow) -> Approval:
         comment = self.execute(sa.select(comment_of(self.tables.journal, sa.literal(question.number)))).scalar()
-        return Decision(
-            states.RUNNING, Approval(str(question.owner), float(question.ended_at or 0), question.task_id, comment)
-        )
+        return Approval(str(question.owner), float(question.ended_at or 0), question.task_id, comment)
 
     def apply_answer(self, task_id: str, answer: str, by: str, comment: str | None) -> None:
         """Act on an answer for an open, locked task. Cancelling here keeps a no from every worker."""
@@ -64,13 +74,19 @@ class ApprovalRepository(Repository):
         if answer != YES:
             self.endings.cancel_rows([task], by, _refusal(by) + (f": {comment}" if comment else ""))
         elif (asked := self.questions.latest(task.number)) and asked.entry.kind == Kind.HOLDS_CALLS:
-            NewRetryRepository(self.unit, self.endings.cancel_calls_of_ended).continue_approved(task)
+            if self._is_from_before_restore(asked):
+                self.questions.ask(task, asked.question.sender, asked.question.queue, [RESTORED], Kind.HOLDS_CALLS)
+            else:
+                NewRetryRepository(self.unit, self.endings.cancel_calls_of_ended).continue_approved(task)
+
+    def _is_from_before_restore(self, asked: Asked) -> bool:
+        return asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0)
 
     def _why_void(self, asked: Asked, guard: Guard, now: float) -> str | None:
         """Tell the person why a yes does not count, or return None if it does."""
         question = asked.question
-        if asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0):
-            return "The database was restored since the last question, so the task may have had its effect."
+        if self._is_from_before_restore(asked):
+            return RESTORED
         if question.queue != guard.person:
             return f"{question.owner!r} has said yes, but the worker now asks {guard.person!r}."
         if guard.valid_seconds is not None and now >= (question.ended_at or 0) + guard.valid_seconds:

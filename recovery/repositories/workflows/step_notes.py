@@ -23,14 +23,19 @@ class StepNoteRepository(Repository):
     def add(self, row: TaskRow, notes: Iterable[StepNote]) -> None:
         """Store the notes of a task."""
         steps, journal, entries = self.tables.steps, self.tables.journal, []
-        common = {"number": row.number, "attempt": 0, "owner": "", "reason": "", "claimed_at": row.now}
+        common = {"number": row.number, "attempt": 0, "owner": "", "claimed_at": row.now, "ended_at": row.now}
         for note in dict.fromkeys(notes):
             if note.kind is Note.ADOPTED:
                 is_unnamed = (steps.c.number == row.number, steps.c.step == note.step, steps.c.name.is_(None))
                 self.connection.execute(sa.update(steps).where(*is_unnamed).values(name=note.name))
                 continue
+            if note.kind in (Note.MARKED, Note.UNMARKED):
+                is_its = (steps.c.number == row.number, steps.c.step == note.step)
+                self.connection.execute(sa.update(steps).where(*is_its).values(is_cleanup=note.kind is Note.MARKED))
+                continue
             kind = WARNING if note.kind in WARNINGS else None
-            entries.append(common | {"subject": note.kind.value, "fence": note.step, "kind": kind, "ended_at": row.now})
+            entry = {"subject": note.kind.value, "fence": note.step, "kind": kind, "reason": note.name or ""}
+            entries.append(common | entry)
         if entries:
             insert = self.backend.insert_new(journal, "number", "subject", "fence")
             self.backend.insert(self.connection, insert, entries)

@@ -19,6 +19,7 @@ from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, JournalEntryRepository, comment_of
 from recovery.repositories.leases import fenced, state_columns, with_time
 from recovery.repositories.rows import NamedTaskRow, TaskRow
+from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.leases import UNKNOWN_TASK, TaskLeases, checked_resumable, resume_refusal_reason
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.workflows.step_notes import StepNoteRepository
@@ -46,6 +47,17 @@ class StepRepository(Repository):
         rows: Any = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
         return [StepItem(*row) for row in rows]
 
+    def begin_once(self, claim: Claim, step: NewStep) -> str | None:
+        """Record that the function of a new step begins, or return why the budget forbids that. Raises Fenced."""
+        row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
+        budgets = BudgetRepository(self.unit)
+        (request,) = budgets.requests_of([row.number])
+        if request.budget_usd is not None and (spent := budgets.spent_reasons({request.root: request.budget_usd})):
+            return spent[request.root]
+        check_number(step.number, self.settings)
+        StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.BEGUN, step.function)])
+        return None
+
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
         """Store the result of a function, also if the task has ended meanwhile (clause 11.6). Raises StepRefused.
 
@@ -64,7 +76,7 @@ class StepRepository(Repository):
     def add(self, row: TaskRow, step: NewStep, value: str | None = None) -> None:
         """Store the next step of a locked task."""
         common: dict[str, object] = {"number": row.number, "step": step.number, "kind": step.kind.value, "value": value}
-        common |= {"name": step.name, "arguments": step.arguments, "taken_at": row.now}
+        common |= {"name": step.name, "arguments": step.arguments, "taken_at": row.now, "is_cleanup": step.is_cleanup}
         called: list[str | None] = [message.task_id for message in step.messages] or [None]
         items = [{"item": item, "content": text, "called": called[item]} for item, text in enumerate(step.contents())]
         self.insert(self.tables.steps, [common | item for item in items])
@@ -150,6 +162,6 @@ def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
     comment = sa.case((steps.c.kind == StepKind.ASK.value, comment_of(tables.journal, called)))
     items = sa.select(
         *steps.c["step", "item", "kind", "content", "called"], state, value, *steps.c["name", "arguments"], comment
-    )
+    ).add_columns(sa.func.coalesce(steps.c.is_cleanup, sa.false()), steps.c.forgotten_cleanups)
     items = items.where(steps.c.number == sa.bindparam("number")).order_by(steps.c.step, steps.c.item)
     return items.where(steps.c.step == sa.bindparam("step")) if of_one_step else items

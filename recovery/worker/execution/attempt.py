@@ -21,6 +21,7 @@ from recovery.worker.execution.callees import Callee
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session
+    from sqlalchemy.pool import PoolProxiedConnection
 
 POLL_SECONDS: Final = 0.2
 """How often running handlers are checked."""
@@ -101,7 +102,7 @@ class TakenSteps(Protocol):
 
     def finish(self, *, has_returned: bool) -> Iterator[Future[Any]]: ...
 
-    def notes(self, failed_step: int | None) -> list[StepNote]: ...
+    def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]: ...
 
 
 class Attempt:
@@ -122,6 +123,10 @@ class Attempt:
     """The sessions in which the handler has begun a transaction."""
     uncommitted: list[Any] | None = None
     """Their transactions in which it has sent, if they were open when it returned, and were not committed since."""
+    connections: WeakSet[PoolProxiedConnection] | None = None
+    """Those that a handler with steps has taken from a pool."""
+    hook_errors: tuple[Exception, ...] = ()
+    """What the contexts of `around` have raised."""
     has_thread = False
     """Whether an async handler has a function of `once` running in a thread."""
     is_storing = False

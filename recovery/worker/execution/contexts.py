@@ -2,50 +2,80 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 from recovery import handlers
 from recovery.app import Around
+from recovery.worker.endings import print_trace
+from recovery.worker.execution.attempt import Attempt
+from recovery.worker.loop import logger
 
 
-def enter(arounds: Sequence[Around], stack: ExitStack) -> None:
+def enter(arounds: Sequence[Around], stack: ExitStack, attempt: Attempt) -> None:
     """Enter them for a plain handler."""
-    for around in arounds:
-        stack.enter_context(_PassingOn(_plain(around())))
+    with _recording_errors(attempt):
+        for around in arounds:
+            stack.enter_context(_PassingOn(_plain(around()), attempt))
 
 
-async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack) -> None:
+async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt: Attempt) -> None:
     """Enter them for an async handler."""
-    for around in arounds:
-        if isinstance(manager := around(), AbstractAsyncContextManager):
-            await stack.enter_async_context(_AsyncPassingOn(manager))
-        else:
-            stack.enter_context(_PassingOn(_plain(manager)))
+    with _recording_errors(attempt):
+        for around in arounds:
+            if isinstance(manager := around(), AbstractAsyncContextManager):
+                await stack.enter_async_context(_AsyncPassingOn(manager, attempt))
+            else:
+                stack.enter_context(_PassingOn(_plain(manager), attempt))
+
+
+def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:
+    """Report what they have raised, unless that decides how the attempt ends. A wait or a stop comes first."""
+    errors, attempt.hook_errors = attempt.hook_errors, ()
+    for error in errors:
+        if error is not deciding or attempt.has_sent_commit or attempt.has_own_finish:
+            task = attempt.claim.task_id[:12]
+            logger.warning("Warning: Task %s: a context of app.around has raised %s.", task, handlers.origin(error))
+            if error is not deciding:
+                print_trace(error)
+
+
+@contextmanager
+def _recording_errors(attempt: Attempt, passing: object = None) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if error is not passing:
+            attempt.hook_errors += (error,)
+        raise
 
 
 @dataclass(frozen=True, slots=True)
 class _PassingOn:
     manager: AbstractContextManager[object]
+    attempt: Attempt
 
     def __enter__(self) -> None:
         self.manager.__enter__()
 
     def __exit__(self, *error: Any) -> None:
-        self.manager.__exit__(*error)
+        with _recording_errors(self.attempt, error[1]):
+            self.manager.__exit__(*error)
 
 
 @dataclass(frozen=True, slots=True)
 class _AsyncPassingOn:
     manager: AbstractAsyncContextManager[object]
+    attempt: Attempt
 
     async def __aenter__(self) -> None:
         await self.manager.__aenter__()
 
     async def __aexit__(self, *error: Any) -> None:
-        await self.manager.__aexit__(*error)
+        with _recording_errors(self.attempt, error[1]):
+            await self.manager.__aexit__(*error)
 
 
 def _plain(manager: object) -> AbstractContextManager[object]:

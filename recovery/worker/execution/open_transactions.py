@@ -1,10 +1,12 @@
-"""Notices the sessions that a handler leaves in a transaction (clause 4.25)."""
+"""Notices the sessions that a handler leaves in a transaction (clause 4.25), and its transactions at a step (11.6)."""
 
 from __future__ import annotations
 
+import sqlite3
 import sys
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
@@ -53,6 +55,50 @@ def expect_commits(attempt: Attempt) -> None:
 def _on_commit(uncommitted: list[Any], transaction: object, session: Session) -> None:
     if session.get_transaction() is transaction:
         uncommitted.remove(transaction)
+
+
+@cache
+def watch_connections() -> None:
+    """Begin to notice which connections handlers take from any pool of SQLAlchemy."""
+    sa.event.listen(sa.Pool, "checkout", _on_checkout)
+
+
+def _on_checkout(_driver: object, _record: object, connection: sa.PoolProxiedConnection) -> None:
+    if isinstance(attempt := handlers.current.get(), Attempt) and attempt.callee.takes_steps:
+        attempt.connections = attempt.connections or WeakSet()
+        attempt.connections.add(connection)
+
+
+def has_connection(attempt: Attempt) -> bool:
+    """Whether a handler has not given back a connection."""
+    return bool(_driver_connections(attempt))
+
+
+def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
+    """Whether a handler has a transaction that may be on this database. Behind a service, it may be any."""
+    return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))
+
+
+def _driver_connections(attempt: Attempt) -> list[Any]:
+    while True:
+        with suppress(RuntimeError):  # Another thread of the handler has just taken one.
+            connections = [connection.dbapi_connection for connection in attempt.connections or ()]
+            return [getattr(each, "driver_connection", each) for each in connections if each is not None]
+
+
+def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
+    is_sqlite = "sqlite" in type(driver).__module__
+    if url is not None and is_sqlite != (url.get_backend_name() == "sqlite"):
+        return False
+    if not is_sqlite:
+        return bool(getattr(getattr(driver, "info", None), "transaction_status", True))
+    with suppress(sqlite3.Error, OSError, ValueError):
+        if not driver.in_transaction:
+            return False
+        if url is not None and isinstance(driver, sqlite3.Connection):
+            files = [file for _, _, file in driver.execute("PRAGMA database_list").fetchall() if file]
+            return any(Path(file).samefile(url.database or "") for file in files)
+    return True
 
 
 def check_left_open(attempt: Attempt) -> None:

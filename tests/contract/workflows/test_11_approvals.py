@@ -250,6 +250,20 @@ def test_11_32_no_yes_survives_a_restore(queue, publisher, command):
     assert publisher.run() == ["done"]
 
 
+def test_11_32_a_yes_from_before_a_restore_sends_no_calls(queue, publisher):
+    task_id = sent(queue)
+    publisher.run()
+    answer(queue, "yes")
+    publisher.run(lambda payload, task: task.call("pay", payload))
+    queue.cancel(task_id)
+    queue.retry(task_id)
+    queue.restored()
+    answer(queue, "yes")
+    assert queue.claim("bank", ["pay"]) is None
+    assert "restored" in answer(queue, "yes").payload["question"]
+    assert queue.claim("bank", ["pay"])
+
+
 def test_11_32_no_yes_survives_a_purge(queue, publisher, clock):
     for _ in range(2):
         sent(queue, message_id="v2", reply_to=None)

@@ -275,12 +275,13 @@ def test_11_27_ten_open_requests_meet_a_deploy_as_doctor_predicts(queue, command
         assert command.run("doctor", "--app", "firm:old").code == 0
         assert effects == []
         ran = command.run("doctor", "--app", "firm:new", "--json")
-    assert set(effects) == {"published"}  # Of the last request, which now returns before its stored steps.
+    assert effects == []  # Not even of the last request, which now returns before its stored steps.
     findings = {finding["sentence"][1:3]: finding["severity"] for finding in ran.json_lines()}
-    assert ran.code == (0 if has_names else 2)
+    assert ran.code == (1 if has_names else 2)
+    assert [line["sentence"][1:3] for line in ran.json_lines() if "cannot tell" in line["sentence"]] == ["r9"]
     tasks = [run_request(queue, new, task_id, answers={"boss": "yes"}) for task_id in requests]
     differed = {task_id for concern in queue.overview().attention for task_id in concern.task_ids}
     outcomes = {task.message_id: "error" if task.reason else "warning" for task in tasks if task.task_id in differed}
     expected = {} if has_names else {f"r{n}": "error" for n in range(8)} | {"r9": "warning"}
-    assert findings == outcomes == expected
+    assert (findings, outcomes) == (expected | {"r9": "warning"}, expected)
     assert sum(task.state == "done" for task in tasks) == (10 if has_names else 2)

@@ -65,21 +65,23 @@ def doctor(
 def _rehearsed(queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None) -> Iterator[Finding]:
     """Yield the open requests that would not simply go on, and print how many there are of each kind."""
     from recovery.cli.commands.work import load_app  # These are slow to import.
-    from recovery.worker.rehearsal import DIFFERS, FAILS, GOES_ON, rehearse
+    from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
 
     outcomes: Counter[str] = Counter()
     partly_checked = 0
     with redirect_stdout(sys.stderr), ProgressBar() as bar:
         for prediction in rehearse(queue, load_app(app) if app else handlers.load(str(handler)), queues):
-            task, verb = prediction.task, "fail" if prediction.outcome == FAILS else "differ"
+            task = prediction.task
+            verdict = {FAILS: " would fail", CANNOT_TELL: ": cannot tell"}.get(prediction.outcome, " would differ")
             outcomes[prediction.outcome] += 1
             partly_checked += prediction.unchecked > 0
             bar.update(f"{outcomes.total():,} replayed")
             if prediction.outcome != GOES_ON:
-                sentence = f"{quoted_text(label(task))} in {task.queue!r} would {verb}: {prediction.reason}"
+                sentence = f"{quoted_text(label(task))} in {task.queue!r}{verdict}: {prediction.reason}"
                 command = suggested("show", task.task_id[:ID_CHARACTERS])
                 yield Finding("error" if prediction.outcome == FAILS else "warning", sentence, command)
     counts = f"{outcomes[GOES_ON]} would go on, {outcomes[DIFFERS]} would differ, {outcomes[FAILS]} would fail."
+    counts += f" Cannot tell: {outcomes[CANNOT_TELL]}." * bool(outcomes[CANNOT_TELL])
     partly = f" {partly_checked} would take a new step first; their later steps were not checked." * bool(
         partly_checked
     )
