@@ -21,9 +21,10 @@ from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.entries import JournalEntryRepository, Kind
 from recovery.repositories.rows import ClaimableRow, LeaseRow, MessageRow, NamedReplyRow, NamedTaskRow
+from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, has_bookmarked_row, place_in
 from recovery.repositories.unit import Unit
 from recovery.storage import backends
-from recovery.storage.backends.sql import is_any
+from recovery.storage.backends.sql import is_any, is_same
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, overdue_at
 
@@ -125,17 +126,21 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         self.try_to_update_overdue(update_overdue)
         return lock(even_if_overdue=True)
 
-    def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> None:
-        """Update up to 100 overdue rows. If the database refuses that, the claim goes on without."""
+    def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> bool:
+        """Update up to 100 overdue rows, and say whether there may be more.
+
+        If the database refuses that, the claim goes on without.
+        """
+        rows: list[_State] = []
         try:
             with self.connection.begin_nested():
-                rows: list[_State] = []
                 for overdue in _lock_overdue(self.table, self.open_states):
                     rows += self.fetch(self.state_row, overdue, limit=OVERDUE_MAX - len(rows))
                 update_overdue(rows)
         except Exception as error:
             if self.connection.invalidated or not backends.is_database_error(error):
                 raise
+        return len(rows) == OVERDUE_MAX
 
     def claim_rows(self, rows: Sequence[ClaimableRow], owner: str, lease_seconds: float, **values: Any) -> float:
         """Give locked rows to a new owner, and return the end of the lease. `values` are stored too."""
@@ -185,14 +190,15 @@ def rows_by_id(
     message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
     if is_one:
-        rows = sa.select(*message, *state_columns(table)).join(table, is_its).where(is_wanted)
+        rows = sa.select(*message, *state_columns(table)).where(is_wanted)
+        rows = rows.join_from(inbox, table, is_same(table.c.number, inbox.c.number))
     else:  # Without a join: see `is_any`.
         needed = message if is_named else message[:1]  # Each costs a lookup, and an exchange names no message.
         ids = [sa.select(column).where(is_its).label(column.name) for column in needed]
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
         rows = sa.select(*ids, *state_columns(table)).where(is_any(table.c.number, numbers))
-    # In one order, so that two batches never wait for each other.
-    return with_time(rows.order_by(table.c.number).with_for_update(of=table, key_share=True, skip_locked=skip_locked))
+        rows = rows.order_by(table.c.number)  # So that two batches never wait for each other.
+    return with_time(rows.with_for_update(of=table, key_share=True, skip_locked=skip_locked))
 
 
 @cache
@@ -247,16 +253,22 @@ def claimable_rows(
     open_states: tuple[str, ...],
     order: Sequence[sa.ColumnElement[Any]],
     *conditions: sa.ColumnElement[bool],
+    has_bookmark: bool = False,
+    columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Lock the first `:limit` rows that can be claimed now, and fulfil the conditions.
+    """Lock the first `:limit` rows that can be claimed now, and fulfil the conditions. They also get `columns`.
 
     Without `:even_if_overdue`, there are none while any row is overdue.
     """
-    rows = sa.select(*table.c).where(
-        in_state(table, states.PENDING),
-        *conditions,
-        table.c.available_at <= NOW_ONCE,
-        sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(has_overdue(table, open_states))),
-    )
-    rows = rows.order_by(*order, table.c.number).limit(sa.bindparam("limit", type_=sa.Integer))
+    rows = sa.select(*table.c, *columns).where(in_state(table, states.PENDING), *conditions)
+    rows = rows.order_by(*order, table.c.number)
+    is_overdue = has_overdue(table, open_states, OVERDUE_SINCE if has_bookmark else None)
+    may_search = sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue))
+    if has_bookmark:
+        place = place_in(sa.literal_column("0"))
+        rows = rows.where(sa.tuple_(table.c.available_at, table.c.number) >= sa.tuple_(*place))
+        may_search &= has_bookmarked_row(rows.correlate(None))
+    # Without a time, no row is read. Among the conditions on rows, SQLite would test `may_search` for each of them.
+    rows = rows.where(table.c.available_at <= sa.select(NOW).where(may_search).scalar_subquery())
+    rows = rows.limit(sa.bindparam("limit", type_=sa.Integer))
     return rows.with_for_update(key_share=True, skip_locked=True).subquery("locked")

@@ -90,7 +90,7 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
 
     def recipients(self) -> list[str]:
         """List the names for whom a reply can be delivered now."""
-        return self._units.read(lambda unit: ReplyRepository(unit).recipients())
+        return self._units.read(lambda unit: ReplyRepository(unit).recipients(), by_index=True)
 
 
 if not TYPE_CHECKING:  # A type checker would accept every misspelt name.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -10,7 +10,8 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
-from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.base import Repository, among_parameter, first_by, is_among
+from recovery.repositories.replies import line_of
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state
@@ -25,12 +26,12 @@ class ReadinessRepository(Repository):
 
     def of_queues(self, queues: Collection[str]) -> dict[str, Outlook]:
         """Look for claimable tasks."""
-        return {name: self._outlook(_pending_tasks(self.tables), name) for name in queues}
+        return {name: self._outlook(_pending_tasks(self.tables), name=name) for name in queues}
 
     def of_recipients(self, recipients: Collection[str]) -> dict[str, Outlook]:
         """Look for claimable replies."""
         return {
-            name: self._outlook(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), name)
+            name: self._outlook(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), recipient=name)
             for name in recipients
         }
 
@@ -42,18 +43,20 @@ class ReadinessRepository(Repository):
         ended = [row.task_id for row in rows if row.state == states.DONE or tasks.ended(row.task_id)]
         return dict.fromkeys(task_ids, Outlook(None)) | dict.fromkeys(ended, Outlook(0.0))
 
-    def _outlook(self, statement: sa.Executable, name: str) -> Outlook:
+    def _outlook(self, statement: sa.Executable, **parameters: str) -> Outlook:
         # The time comes last, so that a row which becomes claimable during the statement is in one of the answers.
-        row: Any = self.execute(statement, name=name).one()
+        row: Any = self.execute(statement, **parameters).one()
         next_at, first_at, now = row
         is_ready = first_at is not None and first_at <= now
         return Outlook(now - first_at if is_ready else None, None if next_at is None else next_at - now)
 
 
-def _next_and_first(table: sa.Table, *conditions: sa.ColumnElement[bool]) -> list[sa.ScalarSelect[float]]:
+def _next_and_first(
+    table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
+) -> list[sa.ScalarSelect[float]]:
     """When the next pending row becomes claimable, and the earliest such time, which may have passed."""
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
-    first = first.order_by(table.c.available_at).limit(sa.literal_column("1"))
+    first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]
 
 
@@ -63,15 +66,17 @@ def _pending_tasks(tables: Tables) -> sa.Executable:
     tasks = tables.tasks
     numbers = (sa.select(sa.literal_column(str(n), sa.Integer).label("priority")) for n in range(PRIORITY_MAX + 1))
     priorities = sa.union_all(*numbers).subquery("priorities")
-    times = _next_and_first(tasks, tasks.c.queue == NAME, tasks.c.priority == priorities.c.priority)
+    times = _next_and_first(
+        tasks, [tasks.c.available_at], tasks.c.queue == NAME, tasks.c.priority == priorities.c.priority
+    )
     is_paused = sa.exists().where(tables.pauses.c.queue == NAME)
     return sa.select(*map(sa.func.min, times), NOW_ONCE).select_from(priorities).where(~is_paused)
 
 
 @cache
 def _pending_replies(tables: Tables, *, for_recipient: bool) -> sa.Executable:
-    wanted = [tables.outbox.c.recipient == NAME] if for_recipient else []
-    return sa.select(*_next_and_first(tables.outbox, *wanted), NOW_ONCE)
+    wanted, order = line_of(tables.outbox, for_recipient=for_recipient)
+    return sa.select(*_next_and_first(tables.outbox, order, *wanted), NOW_ONCE)
 
 
 @cache

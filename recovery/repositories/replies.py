@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any, ClassVar, Final
 
 import sqlalchemy as sa
@@ -22,12 +22,14 @@ from recovery.model.encoding.canonical import (
 )
 from recovery.model.messages import Delivery, Reply
 from recovery.model.validation import checked_delay, checked_int, checked_names, checked_text, is_text_key, safe_text
-from recovery.repositories.base import Change, Repository
+from recovery.repositories.base import Change, Repository, first_by
 from recovery.repositories.entries import REPLAY, REPLY, JournalEntryRepository, Kind
 from recovery.repositories.leases import Leases, claimable_rows
-from recovery.repositories.rows import ClaimableRow, MessageRow, NamedReplyRow, ReplyRow
+from recovery.repositories.rows import MessageRow, NamedReplyRow, ReplyRow
+from recovery.repositories.tasks.bookmarks import PlacedRow, lock_next, table_id
 from recovery.repositories.unit import Unit
 from recovery.storage import topics
+from recovery.storage.backends.sql import is_same
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state
 
@@ -50,8 +52,8 @@ class ReplyContentRow(MessageRow):
     recipient: str
 
 
-class ClaimableReplyRow(ClaimableRow, ReplyContentRow):
-    """A reply that a claim has locked."""
+class ClaimableReplyRow(PlacedRow, ReplyContentRow):
+    """A reply that a claim has locked. All have the same queue and priority."""
 
 
 class StoredReplyRow(ReplyContentRow):
@@ -213,14 +215,10 @@ class ReplyRepository(Repository):
         checked_text(owner, "owner")
         if recipients is None and self.settings.principal is not None:
             recipients = (self.settings.principal,)
-        parameter_sets: list[dict[str, object]] = [{"limit": limit}]
-        if recipients is not None:
-            parameter_sets = [{"limit": limit, "recipient": name} for name in checked_names(recipients, "recipients")]
-        claimable = _claimable(self.tables, for_recipient=recipients is not None)
-        rows = self.leases.lock_claimable(ClaimableReplyRow, claimable, parameter_sets, self.deliveries.update_overdue)
+        names = None if recipients is None else checked_names(recipients, "recipients")
+        rows = lock_next(self.unit, (REPLY, names), limit, partial(self._search, names, limit))
         if not rows:
             return []
-        rows = sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
         until = self.leases.claim_rows(rows, owner, self.settings.delivery_lease_seconds)
         return [
             Delivery(
@@ -228,6 +226,19 @@ class ReplyRepository(Repository):
             )
             for row in rows
         ]
+
+    def _search(self, names: Sequence[str] | None, limit: int, bookmark: Mapping[str, Any]) -> list[ClaimableReplyRow]:
+        kind = {"for_recipient": names is not None, "has_bookmark": bool(bookmark)}
+        claimable = _claimable(self.tables, self.connection.dialect.name, **kind)
+        parameter_sets = [{"limit": limit, **bookmark, **recipient} for recipient in _of_each(names)]
+        rows = self.leases.lock_claimable(ClaimableReplyRow, claimable, parameter_sets, self.deliveries.update_overdue)
+        return sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
+
+    def has_open(self, recipients: Sequence[str] | None) -> bool:
+        """Whether a reply to anybody, or to one of these recipients, is pending or being delivered."""
+        names = None if recipients is None else checked_names(recipients, "recipients")
+        any_open = _any_open(self.table, for_recipient=names is not None)
+        return any(self.execute(any_open, **recipient).scalar() is not None for recipient in _of_each(names))
 
     def _payload(self, row: ReplyContentRow) -> str:
         """Return the payload of a reply. That of a retry names the first task, which the sender knows.
@@ -243,9 +254,10 @@ class ReplyRepository(Repository):
 
     def recipients(self) -> list[str]:
         """Return the names for whom a reply can be delivered now. An index answers this, name by name."""
-        names: list[str] = []
-        while (name := self.execute(_next_recipient(self.table), last=names[-1] if names else "").scalar()) is not None:
-            names.append(name)
+        names, last = [], ""
+        while row := self.execute(_next_recipient(self.table), last=last).first():
+            last = row.recipient
+            names += [last] if row.is_ready else []
         return names
 
     def lock(self, task_ids: Iterable[str]) -> None:
@@ -331,24 +343,56 @@ class ReplyRepository(Repository):
         )
 
 
+def _of_each(names: Sequence[str] | None) -> list[dict[str, str]]:
+    """Return the parameters of a statement for each recipient, or those of one statement for all."""
+    return [{}] if names is None else [{"recipient": name} for name in names]
+
+
+def line_of(outbox: sa.Table, *, for_recipient: bool) -> tuple[list[sa.ColumnElement[bool]], list[sa.Column[Any]]]:
+    """Return the conditions and the order by which an index has the pending replies to `:recipient`, or to all."""
+    if for_recipient:
+        is_wanted = is_same(outbox.c.recipient, sa.bindparam("recipient", type_=sa.Text))
+        return [is_wanted], [outbox.c.recipient, outbox.c.available_at]
+    return [], [outbox.c.available_at]
+
+
 @cache
-def _claimable(tables: Tables, *, for_recipient: bool) -> sa.Select[Any]:
+def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmark: bool) -> sa.Select[Any]:
     """Lock the replies that have waited longest, with what their payload is made from."""
     tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
-    wanted = [outbox.c.recipient == sa.bindparam("recipient", type_=sa.Text)] if for_recipient else []
-    rows = claimable_rows(outbox, ReplyLeases.open_states, (outbox.c.available_at,), *wanted)
-    joined = sa.join(rows, inbox, inbox.c.number == rows.c.number).join(tasks, tasks.c.number == rows.c.number)
+    wanted, order = line_of(outbox, for_recipient=for_recipient)
+    place = (sa.literal_column("0", sa.Integer).label("priority"), table_id(dialect))
+    rows = claimable_rows(outbox, ReplyLeases.open_states, order, *wanted, has_bookmark=has_bookmark, columns=place)
+    joined = sa.join(rows, inbox, is_same(inbox.c.number, rows.c.number))
+    joined = joined.join(tasks, is_same(tasks.c.number, rows.c.number))
     reply = [rows.c[name] for name in ("number", "available_at", "recipient", "fence", "attempts", "result")]
     message = [inbox.c[name] for name in OF_MESSAGE]
-    return sa.select(*reply, *message, tasks.c.state.label("status"), NOW.label("now")).select_from(joined)
+    others = (
+        sa.literal_column("''", sa.Text).label("queue"),
+        rows.c.priority,
+        rows.c.table_id,
+        tasks.c.state.label("status"),
+        NOW.label("now"),
+    )
+    return sa.select(*reply, *message, *others).select_from(joined)
 
 
 @cache
 def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
-    """The first name after `:last` for whom a reply can be delivered now."""
-    waiting = in_state(outbox, states.PENDING) & (outbox.c.available_at <= NOW_ONCE)
+    """The first name after `:last` with a pending reply, and whether one can be delivered now."""
     later = outbox.c.recipient > sa.bindparam("last", type_=sa.Text)
-    return sa.select(outbox.c.recipient).where(waiting, later).order_by(outbox.c.recipient).limit(1)
+    rows = sa.select(outbox.c.recipient, (outbox.c.available_at <= NOW_ONCE).label("is_ready"))
+    return first_by(rows.where(in_state(outbox, states.PENDING), later), outbox.c.recipient, outbox.c.available_at)
+
+
+@cache
+def _any_open(outbox: sa.Table, *, for_recipient: bool) -> sa.Select[Any]:
+    """Select the number of a reply that is pending or being delivered, or NULL. The last ones are not dead rows."""
+    wanted, order = line_of(outbox, for_recipient=for_recipient)
+    rows = sa.select(outbox.c.number).where(*wanted)
+    pending = first_by(rows.where(in_state(outbox, states.PENDING)), *(column.desc() for column in order))
+    sending = first_by(rows.where(in_state(outbox, states.SENDING)), outbox.c.lease_until.desc())
+    return sa.select(sa.func.coalesce(pending.scalar_subquery(), sending.scalar_subquery()))
 
 
 @cache

@@ -20,7 +20,7 @@ from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 from recovery.repositories.base import Repository, check_count
 from recovery.repositories.rows import NumberedRow
-from recovery.repositories.tasks.claimable import ONE, SearchRow, claimable_tasks
+from recovery.repositories.tasks.claimable import ONE, Search, SearchRow, claimable_tasks
 from recovery.storage import topics
 from recovery.storage.backends.compiled import built_once
 from recovery.storage.backends.sql import is_any
@@ -105,14 +105,12 @@ class ShortPaths(Repository):
         self.unit.announce(topics.OUTBOX)
         return {ends[place - 1].claim.task_id for place in places}
 
-    def claim(
-        self, owner: str, ends: Sequence[End], search: Mapping[str, Any], *, is_one: bool, has_bookmark: bool
-    ) -> list[ClaimedRow]:
+    def claim(self, owner: str, ends: Sequence[End], search: Mapping[str, Any], kind: Search) -> list[ClaimedRow]:
         """Make the first search of a claim, and claim its tasks if they are usual, and no other search would follow.
 
         Before that, end all of `ends`, which have their numbers, or raise NotAllEnded.
         """
-        statement = claim_statement(self.tables, is_one=is_one, has_bookmark=has_bookmark, has_ends=bool(ends))
+        statement = claim_statement(self.tables, kind, has_ends=bool(ends))
         ending = {"ends": _as_lines(ends), "count": len(ends)} if ends else {}
         rows = self.fetch(ClaimedRow, statement, **search, **ending, by=owner, seconds=self.settings.lease_seconds)
         if not rows:
@@ -219,20 +217,20 @@ def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
 
 
 @cache
-def claim_statement(tables: Tables, *, is_one: bool, has_bookmark: bool, has_ends: bool) -> sa.Executable:
+def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Executable:
     """Search, and claim what was found. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
 
     The search always has a row, so an answer without one says that nothing was done.
     """
     tasks = tables.tasks
-    search: Any = claimable_tasks(tables, "postgresql", is_one=is_one, has_bookmark=has_bookmark)
+    search: Any = claimable_tasks(tables, "postgresql", kind)
     ended_count = ZERO
     if has_ends:
         ends = _valid_ends(tables, by_number=True)
         can_all_end = _count(ends) == sa.bindparam("count", type_=sa.Integer)
         search, ended_count = sa.select(search.subquery("search")).where(can_all_end), _end(tables, ends, can_all_end)
     found = search.cte("found").prefix_with("MATERIALIZED")
-    is_last_search = sa.false() if has_bookmark else found.c.priority < ZERO
+    is_last_search = sa.false() if kind.has_bookmark else found.c.priority < ZERO
     is_usual = sa.case((found.c.number.is_(None), is_last_search), else_=found.c.budget_usd.is_(None))
     now = sa.func.max(found.c.now)
     usual = sa.select(now.label("now"), (now + sa.bindparam("seconds", type_=sa.Double)).label("lease_until"))

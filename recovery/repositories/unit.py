@@ -21,6 +21,8 @@ class Unit:
         self.backend = backend_of(connection)
         begin = connection.get_execution_options().get(BEGIN_OPTION)
         self.has_short_paths: bool = begin is not None and begin.has_short_paths
+        if begin is not None and begin.write:
+            self.backend.keep_plans_on_indexes(connection, settings.tables.metadata)
         self.callers_to_wake: set[int] = set()
         """The numbers of tasks whose calls have ended, and whose wake-up was deferred to keep the order of locks."""
         self.new_holders: set[int] = set()

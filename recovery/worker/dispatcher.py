@@ -100,12 +100,7 @@ class Dispatcher(Loop):
         """Whether a reply or a notice is waiting or being delivered."""
         if self._asked and self._queue.runtime.has_open_notices(self._asked):
             return True
-        names = [None] if self._recipients is None else self._recipients
-        return self._has_replies and any(
-            self._queue.replies(state=state, recipient=name, limit=1)
-            for state in ("pending", "sending")
-            for name in names
-        )
+        return self._has_replies and database_runtime(self._queue).has_open_replies(self._recipients)
 
     def _claim(self, recipients: Sequence[str] | None) -> Delivery | None:
         if self._asked and recipients:

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 import sqlalchemy as sa
 
-from recovery import App, Message, Queue, open_engine
+from recovery import App, Message, Queue, migrate, open_engine
 from recovery.handlers import Later, Permanent
 from recovery.testing import run_claimable
 from tests.plugins.databases import only_postgresql, only_sqlite
@@ -154,6 +154,123 @@ def test_3_3_a_late_commit_is_passed_over_for_a_second_at_most(busy, database_ur
     assert [busy.claim("w").payload["n"] for _ in range(2)] == ["first", 102]
     commit_late("second")
     assert [claim.payload["n"] for claim in busy.claim_batch("w", 50)] == ["second", *range(103, 120)]
+
+
+@only_postgresql
+def test_3_3_a_busy_worker_passes_over_no_queue_and_no_priority(busy):
+    """Whether it has claimed from that queue before or not."""
+    names = ["default", "emptied", "new"]
+    busy.send("emptied", {}, priority=5)
+    busy.send_all([Message("default", {}, priority=5) for _ in range(101)])
+    assert len(busy.claim_batch("w", 100, names)) == 100
+    for name, priority in (("emptied", 5), ("new", 5), ("emptied", 7), ("new", 8), ("emptied", 3)):
+        busy.send(name, {}, priority=priority)
+    order = [busy.claim("w", names).queue for _ in range(8)]
+    assert order == ["new", "emptied", "default", "default", "emptied", "new", "emptied", "default"]
+
+
+@only_postgresql
+def test_3_3_each_tenant_has_its_own_order(engine, database_url, monkeypatch):
+    """One engine, and a search path for each tenant. What was claimed for one says nothing about the other."""
+    monkeypatch.setattr(time, "monotonic", lambda: 0.0)
+    queue = Queue(engine, principal="me")
+    run_script(database_url, "CREATE SCHEMA tenant;")
+    migrate(database_url, schema="tenant")
+
+    def call(schema, method, *args):
+        with engine.begin() as connection:
+            connection.exec_driver_sql(f"SET LOCAL search_path = {schema}")
+            return getattr(queue.on(connection), method)(*args)
+
+    call("tenant", "send", "default", {"n": "first"})
+    call("public", "send_all", [Message("default", {}) for _ in range(102)])
+    call("tenant", "send_all", [Message("default", {"n": "later"}) for _ in range(2)])
+    assert len(call("public", "claim_batch", "w", 100)) == 100
+    assert [call("tenant", "claim", "w").payload["n"] for _ in range(2)] == ["first", "later"]
+
+
+@only_postgresql
+@pytest.mark.parametrize("is_joined", [False, True], ids=["own transactions", "the caller's"])
+def test_3_3_a_server_that_rounds_floats_changes_no_answer(engine, database_url, monkeypatch, is_joined):
+    """With 15 digits, the time of the batch would be rounded up. The caller's own statements keep their setting."""
+    run_script(database_url, f'ALTER DATABASE "{engine.url.database}" SET extra_float_digits = 0;')
+    engine.dispose()
+    monkeypatch.setattr(time, "monotonic", lambda: 0.0)
+    queue, at = Queue(engine, principal="me"), 1_700_000_000.000006
+    queue.send_all([Message("default", {}) for _ in range(110)])
+    run_script(database_url, f"UPDATE tasks SET available_at = {at} WHERE number <= 105;")
+    with engine.begin() as connection:
+        tasks = queue.on(connection) if is_joined else queue
+        claims = [*tasks.claim_batch("w", 100), tasks.claim("w"), tasks.claim("w")]
+        assert {claim.available_at for claim in claims} == {tasks.task(claims[0].task_id).available_at} == {at}
+        assert connection.exec_driver_sql("SHOW extra_float_digits").scalar() == "0"
+
+
+@only_postgresql
+def test_3_3_a_claim_of_several_queues_locks_only_what_it_takes(queue, engine, clock):
+    """And the next one goes past these in order, however many they are."""
+    for number, name in enumerate("aababbacab"):
+        queue.send(name, {"n": number})
+        clock.advance(number % 2)
+    with engine.begin() as connection:
+        assert [claim.payload["n"] for claim in queue.on(connection).claim_batch("w", 5, ["a", "b", "c"])] == [
+            *range(5)
+        ]
+        batches = [queue.claim_batch("other", limit, ["c", "b", "a"]) for limit in (1, 2, 9)]
+    assert [[claim.payload["n"] for claim in batch] for batch in batches] == [[5], [6, 7], [8, 9]]
+
+
+@pytest.mark.parametrize("delayed", [0, 1_001], ids=["few in time", "many in time"])
+def test_3_6_the_order_holds_among_expired_tasks(queue, clock, delayed):
+    """More have expired than the claims store."""
+    places = [("a", 0), ("b", 0), ("paused", 9), ("other", 9), ("a", 0), ("b", 4)]
+    for number, (name, priority) in enumerate(places):
+        queue.send_all([Message("a", {}, expires_in=60) for _ in range(60)])
+        queue.send(name, {"n": number}, priority=priority, expires_in=900 - 10 * number)
+        clock.advance(1)
+    queue.send_all([Message("a", {}, priority=9, delay=600) for _ in range(delayed + 1)])
+    queue.pause("paused")
+    clock.advance(60)
+    batches = [queue.claim_batch("w", limit, ["a", "paused", "b"]) for limit in (2, 9, 1)]
+    assert [[claim.payload["n"] for claim in batch] for batch in batches] == [[5, 0], [1, 4], []]
+
+
+@only_postgresql
+def test_7_7_a_late_reply_is_passed_over_for_a_second_at_most(busy, database_url):
+    claims = busy.claim_batch("w", 20)
+    busy.send_all([Message("default", {}) for _ in range(85)])
+    claims += busy.claim_batch("w", 85)
+    busy.finish_batch([(claim, 1) for claim in claims])
+
+    def claim_next():
+        delivery = busy.claim_reply("d")
+        return delivery and [claim.task_id for claim in claims].index(delivery.reply_id.removeprefix("reply:"))
+
+    def commit_late(place):
+        number = f"(SELECT number FROM inbox WHERE task_id = '{claims[place].task_id}')"
+        run_script(database_url, f"UPDATE outbox SET available_at = 1 WHERE number = {number};")
+
+    assert [claim_next() for _ in range(100)] == list(range(100))
+    commit_late(104)
+    assert claim_next() == 100
+    busy.pass_a_second()
+    assert [claim_next(), claim_next()] == [104, 101]
+    commit_late(103)
+    assert [claim_next() for _ in range(3)] == [102, 103, None]
+
+
+@only_sqlite
+def test_9_20_only_early_statistics_of_the_queue_are_removed(queue, engine, database_url, monkeypatch):
+    """Also if ANALYZE runs while the queue is open."""
+    queue.send("default", {})
+    script = PENDING.format(priority=0, available_at=1) + MANY
+    run_script(database_url, script + "; CREATE TABLE orders (n); INSERT INTO orders VALUES (1); ANALYZE;")
+    later = time.monotonic() + 10
+    monkeypatch.setattr(time, "monotonic", lambda: later)
+    queue.send("default", {})
+    with engine.connect() as connection:
+        analysed = set(connection.exec_driver_sql("SELECT tbl FROM sqlite_stat1").scalars())
+    assert analysed == {"tasks", "orders", "recovery_version"}
 
 
 def test_attempts_without_a_result_share_their_statements(queue, engine, clock):

@@ -6,13 +6,14 @@ import pytest
 
 from benchmarks.harness import conda
 from benchmarks.harness.postgres import PROGRAMS_VARIABLE
+from tests.faults.test_growth import SEEDS_VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 from tests.proof.environments import ROOT, new_environment, run
 
 pytestmark = pytest.mark.proof
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
-CORE = ("tests/contract", "tests/upgrade/test_released.py", "tests/cli/test_database.py")
+CORE = ("tests/contract", "tests/faults/test_growth.py", "tests/upgrade/test_released.py", "tests/cli/test_database.py")
 ALEMBIC = (
     "tests/application/test_autogenerate.py",
     "tests/upgrade/test_connections.py",
@@ -61,5 +62,5 @@ def test_the_contract_holds(tmp_path, python, postgresql, extras, requirements, 
     pins = [requirement.replace(">=", "==") for requirement in requirements]
     packages = ("--editable", f"{ROOT}[{extras}]", *TOOLS, *pins)
     programs = new_environment(tmp_path / "venv", conda.programs("python", python) / "python", *packages)
-    server = {PROGRAMS_VARIABLE: str(conda.programs("postgresql", postgresql)), URL_VARIABLE: ""}
+    server = {PROGRAMS_VARIABLE: str(conda.programs("postgresql", postgresql)), URL_VARIABLE: "", SEEDS_VARIABLE: "24"}
     run(programs / "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *suites, cwd=ROOT, **server)

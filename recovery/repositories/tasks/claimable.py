@@ -9,26 +9,50 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from functools import cache, lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.leases import has_overdue
-from recovery.repositories.tasks.queries import CLAIMED_COLUMNS, ClaimableTaskRow, with_messages
-from recovery.storage.backends.sql import first_of_each, json_values
+from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, PlacedRow, has_bookmarked_row, place_in, table_id
+from recovery.repositories.tasks.queries import (
+    CLAIMED_COLUMNS,
+    ClaimableTaskRow,
+    is_of_unpaused_queues,
+    last_pending,
+    queue_names,
+    with_messages,
+)
 from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables, in_state
+from recovery.storage.schema import Tables, in_state, overdue_at
 
 LIMIT: Final = sa.bindparam("limit", type_=sa.Integer)
 ONE: Final[sa.ColumnElement[int]] = sa.literal_column("1")
 NULL: Final[sa.ColumnElement[Any]] = sa.literal_column("NULL")
+PRIORITY_MIN: Final = sa.bindparam("priority_min", type_=sa.Integer)
+ROW_ADDRESS: Final[sa.ColumnElement[Any]] = sa.column("ctid")
+BEGINNING: Final[Sequence[sa.ColumnElement[Any]]] = (
+    sa.literal_column("'-Infinity'::float8"),
+    sa.literal_column("0::bigint"),
+)
 PRIORITIES: Final = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
 """Both databases read these in the order given, and stop as soon as they have the one that is asked for."""
+IN_TIME_MAX: Final = 1_000
+"""Up to so many tasks that are not overdue can be sorted, in place of reading past those that are."""
 
 
-class SearchRow(ClaimableTaskRow):
+class Search(NamedTuple):
+    """Which form of the statement to use."""
+
+    is_one: bool
+    has_bookmark: bool = False
+    may_have_emptied: bool = False
+    """Whether it has a bookmark that was used for more than one queue."""
+
+
+class SearchRow(ClaimableTaskRow, PlacedRow):
     """A locked task or, as the last row if they are fewer than the limit, where to search next.
 
     That row has only `now`, `has_overdue`, and in `priority` the next lower one with claimable work, or -1.
@@ -44,48 +68,45 @@ def queues_parameter(queues: Sequence[str]) -> str:
 
 
 @cache
-def claimable_tasks(tables: Tables, dialect: str, *, is_one: bool, has_bookmark: bool) -> sa.Executable:
+def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable:
     """Lock the first `:limit` tasks of `:queues` in the highest priority up to `:priority_max` that has any.
 
     Without `:even_if_overdue`, there are none while any task is overdue. With a bookmark, see `Bookmark.parameters`.
     """
     tasks: Any = tables.tasks.alias("t")  # psycopg parses a statement of over 4,096 characters again each time.
-    queues = None if is_one else _queues_with_tasks(tables)
+    has_bookmark = kind.has_bookmark
+    queues = None if kind.is_one else _queues_with_tasks(tables, may_have_emptied=kind.may_have_emptied)
     queue = sa.bindparam("queues", type_=sa.Text) if queues is None else queues.c.queue
 
-    def claimable(priority: sa.ColumnElement[int], *columns: sa.ColumnElement[Any]) -> sa.Select[Any]:
-        order = (tasks.c.available_at, tasks.c.number)
-        rows = sa.select(*columns).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
-        rows = rows.where(tasks.c.priority == priority, tasks.c.available_at <= NOW_ONCE)
-        if has_bookmark:
-            place = _of_priority("times", sa.Double(), priority), _of_priority("numbers", sa.BigInteger(), priority)
-            rows = rows.where(sa.tuple_(*order) >= sa.tuple_(*place))
-        return rows.order_by(*order).correlate_except(tasks)
-
     priority = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
-    # With EXISTS in place of ORDER BY and LIMIT, PostgreSQL may read all delayed tasks.
-    first = claimable(priority, tasks.c.number).limit(ONE).scalar_subquery()
-    if queues is not None:
-        first = sa.select(ONE).select_from(queues).where(first.is_not(None)).limit(ONE).scalar_subquery()
-    is_wanted = priority <= sa.bindparam("priority_max", type_=sa.Integer)
-    with_work = _once("ready", sa.select(priority.label("priority")).where(is_wanted, first.is_not(None))).limit(ONE)
-
-    since = sa.bindparam("overdue_since", type_=sa.Double) if has_bookmark else None
-    is_overdue = _once("overdue", sa.select(has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue")))
-    rows = claimable(with_work.scalar_subquery(), *(tasks.c[name] for name in CLAIMED_COLUMNS if name in tasks.c))
-    rows = rows.where(
-        tasks.c.deadline > NOW_ONCE,
-        sa.or_(sa.bindparam("with_isolated", type_=sa.Boolean), tasks.c.isolated_at.is_(None)),
-        sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue.scalar_subquery())),
-    )
+    has_work = _has_any(_claimable(tasks, queue, priority, has_bookmark=has_bookmark), has_bookmark=has_bookmark)
+    wanted = [priority <= sa.bindparam("priority_max", type_=sa.Integer)]
     if queues is None:
-        rows = rows.where(_is_unpaused(tables, queue))
-    rows = rows.limit(LIMIT).with_for_update(key_share=True, skip_locked=True)
-    if queues is not None:
-        rows = first_of_each(dialect, queues, rows, tasks.c.number)
-        rows = rows.order_by(rows.selected_columns.available_at, rows.selected_columns.number).limit(LIMIT)
+        wanted.append(_is_unpaused(tables, queue))
+    else:
+        has_work = _has_any(sa.select(ONE).select_from(queues).where(has_work), has_bookmark=False)
+        wanted += [priority >= PRIORITY_MIN] if kind.may_have_emptied else []
+    with_work = _once("ready", sa.select(priority.label("priority")).where(*wanted, has_work)).limit(ONE)
 
-    locked = with_messages(tables, rows.subquery("locked"))
+    since = OVERDUE_SINCE if has_bookmark else None
+    is_overdue = _once("overdue", sa.select(has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue")))
+    may_search = sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue.scalar_subquery()))
+    # Without a priority, no task is read. Among the conditions on tasks, SQLite would test this for each of them.
+    highest = with_work.where(may_search).scalar_subquery()
+
+    is_merged = queues is not None and dialect == "postgresql"
+    rows = _claimable(tasks, queue, highest, has_bookmark=has_bookmark and not is_merged).where(*_may_run(tasks))
+    rows = rows.limit(LIMIT)
+    if queues is None:
+        rows = _locked(rows.with_only_columns(*_columns(tasks, dialect)))
+    elif is_merged:
+        rows = _lock_in_order(tasks, _merged(queues, rows, tasks, place_in(highest) if has_bookmark else BEGINNING))
+    else:  # SQLite has neither LATERAL nor locks on rows.
+        first = tables.tasks.alias("first")
+        rows = sa.select(*_columns(first, dialect)).join_from(queues, first, first.c.number.in_(rows))
+        rows = rows.order_by(first.c.available_at, first.c.number).limit(LIMIT)
+
+    locked = _with_messages(tables, rows)
     next_priority = sa.func.coalesce(with_work.offset(ONE).scalar_subquery(), sa.literal_column("-1"))
     last = {"priority": next_priority.label("priority"), "now": NOW.label("now")}
     names = locked.selected_columns.keys()
@@ -93,30 +114,111 @@ def claimable_tasks(tables: Tables, dialect: str, *, is_one: bool, has_bookmark:
     return sa.union_all(locked.add_columns(NULL.label("has_overdue")), next_search).limit(LIMIT)
 
 
+@cache
+def has_many_in_time(tables: Tables) -> sa.Executable:
+    """Select a row if `tasks_in_time` would have to sort too many."""
+    tasks = tables.tasks
+    return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
+
+
+@cache
+def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
+    """Lock the first `:limit` tasks of the list `:queues`. This reads all active tasks except the overdue ones."""
+    tasks = tables.tasks
+    wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
+    rows = sa.select(*_columns(tasks, dialect)).where(*wanted)
+    rows = rows.order_by(tasks.c.priority.desc(), tasks.c.available_at, tasks.c.number).limit(LIMIT)
+    return _with_messages(tables, _locked(rows)).add_columns(NULL.label("has_overdue"))
+
+
+def _is_in_time(tasks: sa.Table) -> sa.ColumnElement[bool]:
+    return in_state(tasks, *states.TASK_ACTIVE) & (overdue_at(tasks) > NOW_ONCE)
+
+
+def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_bookmark: bool) -> sa.Select[Any]:
+    """Select the numbers of the tasks of one queue and priority whose time has come, in order."""
+    order = (tasks.c.available_at, tasks.c.number)
+    rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
+    rows = rows.where(tasks.c.priority == priority, tasks.c.available_at <= NOW_ONCE)
+    if has_bookmark:
+        rows = rows.where(sa.tuple_(*order) >= sa.tuple_(*place_in(priority)))
+    return rows.order_by(*order).correlate_except(tasks)
+
+
+def _has_any(rows: sa.Select[Any], *, has_bookmark: bool) -> sa.ColumnElement[bool]:
+    """With EXISTS in place of ORDER BY and LIMIT, PostgreSQL may read all delayed tasks."""
+    return has_bookmarked_row(rows) if has_bookmark else rows.limit(ONE).scalar_subquery().is_not(None)
+
+
+def _may_run(tasks: Any) -> list[sa.ColumnElement[bool]]:
+    is_wanted = sa.or_(sa.bindparam("with_isolated", type_=sa.Boolean), tasks.c.isolated_at.is_(None))
+    return [tasks.c.deadline > NOW_ONCE, is_wanted]
+
+
+def _is_still_claimable(tasks: Any) -> list[sa.ColumnElement[bool]]:
+    """For a task that was found in another way. An expression keeps the planners off the index of claimable tasks."""
+    return [tasks.c.state.concat("") == states.PENDING, tasks.c.available_at <= NOW_ONCE, *_may_run(tasks)]
+
+
+def _columns(tasks: Any, dialect: str) -> list[sa.ColumnElement[Any]]:
+    return [*(tasks.c[name] for name in CLAIMED_COLUMNS if name in tasks.c), table_id(dialect)]
+
+
+def _locked(rows: sa.Select[Any]) -> sa.Select[Any]:
+    return rows.with_for_update(key_share=True, skip_locked=True)
+
+
+def _with_messages(tables: Tables, rows: sa.Select[Any]) -> sa.Select[Any]:
+    locked = rows.subquery("locked")
+    return with_messages(tables, locked).add_columns(locked.c.table_id)
+
+
+def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequence[sa.ColumnElement[Any]]) -> sa.CTE:
+    """Select where the tasks of all queues are stored, in order from `start`, without locking them.
+
+    Each round merges the next `:limit` tasks of each queue. PostgreSQL makes another only if more rows are asked for.
+    """
+    before = (start[0].label("available_at"), (start[1] - ONE).label("number"))
+    no_row: sa.Label[Any] = sa.literal_column("NULL::tid").label("ctid")
+    line = sa.select(no_row, *before, sa.cast(LIMIT, sa.BigInteger).label("place")).cte("line", recursive=True)
+    order = (tasks.c.available_at, tasks.c.number)
+    is_next = sa.tuple_(*order) > sa.tuple_(line.c.available_at, line.c.number)
+    each = of_queue.with_only_columns(ROW_ADDRESS, *order).where(is_next).lateral("each")
+    merged_order = (each.c.available_at, each.c.number)
+    merged = sa.select(each, sa.func.row_number().over(order_by=merged_order)).join_from(queues, each, sa.true())
+    next_round = merged.order_by(*merged_order).limit(LIMIT).lateral("round")
+    return line.union_all(sa.select(next_round).join_from(line, next_round, sa.true()).where(line.c.place == LIMIT))
+
+
+def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
+    """Lock one task of `line` after the other, and no more than are taken."""
+    task = sa.select(*_columns(tasks, "postgresql")).where(line.c.ctid == ROW_ADDRESS, *_is_still_claimable(tasks))
+    locked = _locked(task).lateral("first")
+    return sa.select(locked).join_from(line, locked, sa.true()).limit(LIMIT)
+
+
 def _once(name: str, rows: sa.Select[Any]) -> sa.Select[Any]:
     """Select the rows of a query that runs once, however often it is used. PostgreSQL reads no more than is needed."""
     return sa.select(rows.cte(name).prefix_with("MATERIALIZED")).correlate(None)
 
 
-def _queues_with_tasks(tables: Tables) -> sa.CTE:
-    """Select those of `:queues` that have a pending task, and are not paused."""
+def _queues_with_tasks(tables: Tables, *, may_have_emptied: bool) -> sa.CTE:
+    """Select those of `:queues` that have a pending task, and are not paused.
+
+    To leave out the dead rows of an emptied queue, look only behind the bookmark, and above its lowest priority. That
+    takes two lookups in place of one.
+    """
     tasks: Any = tables.tasks.alias("t")
-    names = json_values(sa.bindparam("queues", type_=sa.Text)).table_valued("value", name="names")
-    name = names.c.value
-    pending = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.queue == name)
-    # From the end of the index: the rows that PostgreSQL has not removed yet are at its start.
-    last = pending.order_by(tasks.c.priority, tasks.c.available_at.desc()).limit(ONE).scalar_subquery()
-    wanted = sa.select(name.label("queue")).where(last.is_not(None), _is_unpaused(tables, name))
-    return wanted.cte("queues").prefix_with("MATERIALIZED")
+    name = queue_names()
+    any_task: sa.ColumnElement[Any] = last_pending(tasks, name).scalar_subquery()
+    if may_have_emptied:
+        behind = _claimable(tasks, name, PRIORITY_MIN, has_bookmark=True).limit(ONE).scalar_subquery()
+        above = last_pending(tasks, name).where(tasks.c.priority > PRIORITY_MIN).scalar_subquery()
+        any_task = sa.func.coalesce(behind, above)
+    is_wanted = sa.case((any_task.is_not(None), _is_unpaused(tables, name)))
+    return sa.select(name.label("queue")).where(is_wanted).cte("queues").prefix_with("MATERIALIZED")
 
 
 def _is_unpaused(tables: Tables, queue: sa.ColumnElement[str]) -> sa.ColumnElement[bool]:
     pauses = tables.pauses
     return sa.select(pauses.c.queue).where(pauses.c.queue == queue).correlate_except(pauses).scalar_subquery().is_(None)
-
-
-def _of_priority(name: str, item_type: Any, priority: sa.ColumnElement[int]) -> sa.ColumnElement[Any]:
-    """Return the item for a priority of a parameter that is the text of an array. Only PostgreSQL has these."""
-    items = sa.select(sa.cast(sa.bindparam(name, type_=sa.Text), sa.ARRAY(item_type))).scalar_subquery()
-    item: sa.ColumnElement[Any] = sa.type_coerce(items, sa.ARRAY(item_type))[priority + ONE]
-    return item

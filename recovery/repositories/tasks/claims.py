@@ -20,9 +20,16 @@ from recovery.repositories.entries import TASK
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.rows import TaskRow
 from recovery.repositories.short_paths import ClaimedRow, End, ShortPaths
-from recovery.repositories.tasks.bookmarks import bookmark_of
+from recovery.repositories.tasks.bookmarks import lock_next
 from recovery.repositories.tasks.budgets import BudgetRepository
-from recovery.repositories.tasks.claimable import SearchRow, claimable_tasks, queues_parameter
+from recovery.repositories.tasks.claimable import (
+    Search,
+    SearchRow,
+    claimable_tasks,
+    has_many_in_time,
+    queues_parameter,
+    tasks_in_time,
+)
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.leases import checked_resumable
 from recovery.repositories.tasks.lookups import LookupRepository
@@ -68,45 +75,41 @@ class ClaimRepository(Repository):
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
         self._short_claim = partial(ShortPaths(self.unit).claim, owner, ends) if self.unit.has_short_paths else None
-        while rows := self._lock_next(queues, limit, with_isolated=with_isolated):
+        search = partial(self._search, queues, limit, with_isolated=with_isolated)
+        while rows := lock_next(self.unit, queues, limit, search):
             if isinstance(rows[0], ClaimedRow) and rows[0].lease_until is not None:
                 return self._claims_on(rows, owner, rows[0].lease_until)
             if claims := self.claim_locked(rows, owner):
                 return claims
         return []
 
-    def _lock_next(self, queues: Sequence[str], limit: int, *, with_isolated: bool) -> list[SearchRow]:
-        """Lock the tasks that come first: from the bookmark, or from the start if that does not find enough."""
-        parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated}
-        bookmark = bookmark_of(self.unit, queues)
-        rows: list[SearchRow] = []
-        if bookmark is not None and (places := bookmark.parameters()):
-            rows = self._search(len(queues), limit, parameters | places, has_bookmark=True)
-        if is_from_start := len(rows) < limit:
-            rows = self._search(len(queues), limit, parameters, has_bookmark=False)
-        if bookmark is not None:
-            bookmark.move_to(rows, is_full=len(rows) == limit, is_from_start=is_from_start)
-        return rows
-
     def _search(
-        self, queue_count: int, limit: int, parameters: Mapping[str, Any], *, has_bookmark: bool
+        self, queues: Sequence[str], limit: int, bookmark: Mapping[str, Any], *, with_isolated: bool
     ) -> list[SearchRow]:
         """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first."""
-        dialect, kind = self.connection.dialect.name, {"is_one": queue_count == 1, "has_bookmark": has_bookmark}
+        dialect, kind = (
+            self.connection.dialect.name,
+            Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1),
+        )
+        parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated, **bookmark}
         rows: list[SearchRow] = []
         priority_max, even_if_overdue = PRIORITY_MAX, False
         while priority_max >= 0:
             search = {"limit": limit - len(rows), "priority_max": priority_max, "even_if_overdue": even_if_overdue}
             short_claim, self._short_claim = self._short_claim, None
             if short_claim is None:
-                rows += self.fetch(SearchRow, claimable_tasks(self.tables, dialect, **kind), **parameters, **search)
+                rows += self.fetch(SearchRow, claimable_tasks(self.tables, dialect, kind), **parameters, **search)
             else:
-                rows += short_claim({**parameters, **search}, **kind)
+                rows += short_claim({**parameters, **search}, kind)
             if rows[-1].has_overdue is None:
                 break
             next_search = rows.pop()
             if next_search.has_overdue and not (even_if_overdue or rows):
-                self.leases.try_to_update_overdue(self._update_overdue)
+                has_more = self.leases.try_to_update_overdue(self._update_overdue)
+                if has_more and self.execute(has_many_in_time(self.tables)).first() is None:
+                    wanted = {"queues": json.dumps(queues), "with_isolated": with_isolated, "limit": limit}
+                    rows = self.fetch(SearchRow, tasks_in_time(self.tables, dialect), **wanted)
+                    break
                 priority_max, even_if_overdue = PRIORITY_MAX, True
             else:
                 priority_max, even_if_overdue = next_search.priority, even_if_overdue or bool(rows)
@@ -118,7 +121,7 @@ class ClaimRepository(Repository):
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
         """Lock the first claimable task that must run alone, if there is one."""
         names = json.dumps(checked_names(queues, "queues"))
-        return self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=names, limit=1, even_if_overdue=True)
+        return self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=names)
 
     def claim_locked(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
         """Claim locked rows. Those whose payload cannot be read fail."""

@@ -56,7 +56,8 @@ class LookupRepository(Repository):
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is open. A question is in no queue."""
-        return bool(self.execute(any_open(self.tables.tasks, checked_names(queues, "queues"))).scalar())
+        names = json.dumps(checked_names(queues, "queues"))
+        return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
     def checkpoint_of(self, task_id: str) -> Any:
         """Return the checkpoint of a task, or None."""

@@ -141,6 +141,10 @@ class Backend(Protocol):
         """Raise Misconfigured for a database that cannot be used, for example because of its encoding."""
         ...
 
+    def keep_plans_on_indexes(self, connection: sa.Connection, metadata: sa.MetaData) -> None:
+        """In a transaction of the library that writes: remove statistics that would mislead the planner for good."""
+        ...
+
     def check_caller(self, connection: sa.Connection) -> Caller:
         """Describe the session of a caller. Raises Misconfigured if its transaction cannot be used."""
         ...

@@ -75,11 +75,17 @@ def _is_any(element: Any, compiler: Any, **options: Any) -> str:
     return f"{column} = ANY (ARRAY{subquery})" if compiler.dialect.name == "postgresql" else f"{column} IN {subquery}"
 
 
-def first_of_each(dialect: str, groups: sa.CTE, first: sa.Select[Any], key: sa.Column[Any]) -> sa.Select[Any]:
-    """Select the rows of `first`, which refers to `groups` and has a limit, for each group. SQLite has no LATERAL."""
-    if dialect == "postgresql":
-        rows = first.lateral("first")
-        return sa.select(*rows.c).join_from(groups, rows, sa.true())
-    table = key.table.alias("first")
-    is_first = table.c[key.name].in_(first.with_only_columns(key))
-    return sa.select(*(table.c[column.name] for column in first.selected_columns)).join_from(groups, table, is_first)
+class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
+    """`column = value`, in a form that leaves PostgreSQL only one plan: to look the value up in the column's index.
+
+    After `=`, a plan that was made for a small table may read all of it, to join it or to have it in another order.
+    To get rows in order, sort by the column first.
+    """
+
+    inherit_cache = True
+
+
+@compiles(is_same)
+def _is_same(element: Any, compiler: Any, **options: Any) -> str:
+    column, value = (compiler.process(clause, **options) for clause in element.clauses)
+    return f"{column} = ANY (ARRAY[{value}])" if compiler.dialect.name == "postgresql" else f"{column} = {value}"

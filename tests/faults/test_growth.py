@@ -1,0 +1,346 @@
+"""A call costs about the same beside ten times as many rows (clause 9.20). The rows are generated from a seed.
+
+The cost is in steps on SQLite and in buffers on PostgreSQL. RECOVERY_TEST_GROWTH_SEEDS says how many seeds to try.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import re
+import time
+from types import SimpleNamespace
+from typing import NamedTuple
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import Message, Queue, open_engine
+from recovery.model.exchange import Action, Demand, Exchange, Update
+from recovery.repositories.readiness import ReadinessRepository
+from recovery.repositories.unit import Unit
+from recovery.storage.transactions import SHORT_PATHS_VARIABLE
+from recovery.worker.dispatcher import Dispatcher
+from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.upgrade.samples import run_script
+
+SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
+ROWS = 500
+"""Of each crowd, at first."""
+LATER = "4e9"
+QUEUES = ("a", "b", "paused", "empty")
+"""Those of the worker. Other workers have the queue `other`."""
+ENDED = ("done", "failed", "cancelled")
+STATISTICS = ("fresh", "early", "missing", "before the crowds")
+EXPLAIN = {"analyze": "on", "buffers": "on", "timing": "off", "level": "warning", "min_duration": "0"}
+
+
+class Crowd(NamedTuple):
+    """Rows that are all alike. Each field is SQL, in which `n` is the row's number."""
+
+    state: str
+    queue: str
+    priority: str
+    available_at: str = "n * 1e-6"
+    deadline: str = LATER
+    key: str = "NULL"
+    reply: str | None = None
+    recipient: str = "NULL"
+    reply_at: str = "1"
+    rows: int = ROWS
+
+
+def crowds_of(seed):
+    """Every third seed has an expired backlog. The others have half of all other kinds, and the next one the rest."""
+    rng = random.Random(seed)
+
+    def crowd(state, queues=("a", "b", "paused", "other"), **fields):
+        queue = rng.choice(
+            [*(f"'{name}'" for name in queues), f"CASE n % 2 WHEN 0 THEN '{queues[0]}' ELSE 'other' END"]
+        )
+        return Crowd(state, queue, rng.choice(["0", "5", "9", "n % 10"]), **fields)
+
+    def replies(state, recipients=("'me'", "'you'", "'them'"), **fields):
+        return crowd(rng.choice(ENDED), reply=state, recipient=rng.choice(recipients), **fields)
+
+    ended = [
+        replies("kept", ["NULL"]),
+        replies("sent"),
+        replies("dead"),
+        replies("sending"),
+        replies("pending", ["'them'"], rows=4 * ROWS),
+        replies("pending", reply_at=LATER),
+        replies("pending", ["'me'"], reply_at="2"),
+    ]
+    if seed % 3 == 2:  # Each claim stores 100 expiries, and some must be left for the last one.
+        return [crowd("pending", ["a"], deadline="900", rows=4 * ROWS), *rng.sample(ended, 2)]
+    kinds = [
+        *ended,
+        crowd("pending", ["a", "b"], available_at=rng.choice(["1", "n * 1e-6"])),
+        crowd("pending", ["paused"])._replace(queue="'paused'"),
+        crowd("pending", ["other"], key=rng.choice(["NULL", "'k' || n"])),
+        crowd("pending", available_at="3e9"),
+        crowd("running"),
+        crowd("suspended"),
+        crowd("asked", ["boss"]),
+        crowd("blocked", key=rng.choice(["'line'", "'k' || (n % 50)"])),
+    ]
+    order = random.Random(seed // 3).sample(range(len(kinds)), len(kinds))
+    return [kinds[place] for place in order[seed % 3 :: 2]]
+
+
+def limits_of(crowds):
+    """Name the calls of which the manual says that they read such rows."""
+    if any(crowd.reply == "sending" for crowd in crowds):
+        yield "has_open for ['nobody']"
+    if any(crowd.state not in ENDED for crowd in crowds):
+        yield "has_open without a pending task"
+
+
+def inserts(crowd, first, count):
+    """Return the statements that store so many rows of a crowd."""
+    numbers = f"(WITH RECURSIVE s(n) AS (SELECT {first} UNION ALL SELECT n + 1 FROM s WHERE n < {first + count - 1})"
+    numbers += " SELECT n FROM s) AS numbers;"
+    script = f"""
+        INSERT INTO inbox (number, task_id, sender, message_id, fingerprint, payload, hops)
+        SELECT n, 'task ' || n, 'me', 'message ' || n, 'v1:none', '{{}}', 0 FROM {numbers}
+        INSERT INTO tasks (number, queue, priority, max_attempts, received_at, deadline, state, available_at, key,
+            ended_at, lease_until, owner, fence)
+        SELECT n, {crowd.queue}, {crowd.priority}, 9, 0, {crowd.deadline}, '{crowd.state}', {crowd.available_at},
+            {crowd.key}, {"1" if crowd.reply else "NULL"}, {"3e9" if crowd.state == "running" else "NULL"}, 'w', 1
+        FROM {numbers}"""
+    if crowd.reply:
+        script += f"""
+            INSERT INTO outbox (number, recipient, result, state, available_at, ended_at, lease_until, owner, fence)
+            SELECT n, {crowd.recipient}, '"why"', '{crowd.reply}', {crowd.reply_at},
+                {"1" if crowd.reply in ("sent", "dead") else "NULL"}, {"3e9" if crowd.reply == "sending" else "NULL"},
+                'd', 1 FROM {numbers}"""
+    return script
+
+
+def add(url, crowds, times):
+    """Store each crowd so many times over. SQLite numbers the next message after the highest one, so leave room."""
+    run_script(
+        url,
+        "".join(
+            inserts(crowd, (times * 20 + place) * 100_000, times * crowd.rows) for place, crowd in enumerate(crowds)
+        ),
+    )
+
+
+class Meter:
+    """Counts what the statements of an engine cost, without the listeners that would change how they are run."""
+
+    def __init__(self, engine):
+        self.costs, self.plans = {}, {}
+        self._cost, self._plans = 0, []
+        self._slack = 300 if engine.dialect.name == "sqlite" else 12
+        sa.event.listen(engine.pool, "connect", self._watch)
+        engine.dispose()
+
+    def _watch(self, driver, _record):
+        if hasattr(driver, "set_progress_handler"):
+            driver.set_progress_handler(self._add_steps, 50)
+            return
+        driver.execute("LOAD 'auto_explain';" + "".join(f"SET auto_explain.log_{k} = {v};" for k, v in EXPLAIN.items()))
+        driver.commit()
+        driver.add_notice_handler(lambda notice: self._add_plan(notice.message_primary))
+
+    def _add_steps(self):
+        self._cost += 50
+
+    def _add_plan(self, plan):
+        if total := re.search(r"Buffers: shared(?: hit=(\d+))?(?: read=(\d+))?", plan):
+            buffers = sum(int(count or 0) for count in total.groups())
+            self._cost += buffers
+            self._plans.append((buffers, plan))
+
+    def __call__(self, name, call, *args, **kwargs):
+        """Make a call, and note its cost."""
+        self._cost, self._plans = 0, []
+        answer = call(*args, **kwargs)
+        self.costs[name], self.plans[name] = self._cost, max(self._plans, default=(0, ""))[1]
+        return answer
+
+    def check(self, before, *contents):
+        """No call has doubled its cost. The slack is for those that cost next to nothing."""
+        assert sum(before.values()) > 0
+        grown = {
+            name: (before[name], cost) for name, cost in self.costs.items() if cost > 2 * before[name] + self._slack
+        }
+        assert not grown, "\n\n".join([str(grown), *map(str, contents), *(self.plans[name] for name in grown)])
+
+
+def send(measure, queue, name):
+    ack = measure("send", queue.send, "a", {}, message_id=name)
+    measure("send again", queue.send, "a", {}, message_id=name)
+    measure("send_all", queue.send_all, [Message("ab"[number % 2], {}) for number in range(16)])
+    for if_open in (None, "skip", "replace"):
+        measure(f"send with a key, {if_open}", queue.send, "keyed", {}, key="line", if_open=if_open)
+    measure("task", queue.task, ack.task_id)
+    measure("logs", queue.logs, ack.task_id)
+    measure("wait", queue.runtime.ended_task, ack.task_id)
+    measure("cancel", queue.cancel, ack.task_id)
+    return ack.task_id
+
+
+def work(measure, queue, clock):
+    claim = measure("claim", queue.claim, "w", ["a"])
+    measure("checkpoint", queue.checkpoint, claim, 1)
+    measure("steps", queue.runtime.steps, claim)
+    measure("finish", queue.finish, measure("resume", queue.resume, measure("renew", queue.renew, claim)), 1)
+    measure("has_open", queue.has_open, ["empty", "a"])
+    assert not measure("has_open without a pending task", queue.has_open, ["empty"])
+    claims = measure("claim_batch of several queues", queue.claim_batch, "w", 7, QUEUES)
+    measure("fail", queue.fail, claims[0], "no")
+    measure("release", queue.release, claims[1])
+    measure("finish_batch", queue.finish_batch, [(claim, 1) for claim in claims[2:4]])
+    updates = [Update(claims[4], Action.RENEW), Update(claims[5], Action.FINISH), Update(claims[6], Action.FINISH)]
+    got = measure("exchange", queue.runtime.exchange, Exchange("w", updates, [Demand(QUEUES, 2)], QUEUES))
+    updates = [Update(claim, Action.FINISH) for claim in got.claims]
+    measure("usual exchange", queue.runtime.exchange, Exchange("w", updates, [Demand(("a",), 2)], numbers=got.numbers))
+    measure("finish with a key", queue.finish, measure("claim with a key", queue.claim, "w", ["keyed"]), 1)
+    for names in (["paused"], ["empty"], ["paused", "empty"]):
+        assert measure(f"claim of {names}", queue.claim, "w", names) is None
+    measure("note_worker", queue.note_worker, "w", QUEUES)
+    measure("fire_schedules", queue.fire_schedules)
+    clock.advance(queue.settings.lease_seconds)
+    measure("finish after a lease has ended", queue.finish, measure("claim after that", queue.claim, "w", ["a"]), 1)
+
+
+def dispatch(measure, queue, clock):
+    for names in (["me"], ["you", "me"]):
+        delivery = measure(f"claim_reply for {names}", queue.claim_reply, "d", names)
+        measure("settle", queue.settle, measure("renew_reply", queue.renew_reply, delivery), delivered=True)
+    assert measure("claim_reply for nobody", queue.claim_reply, "d", ["nobody"]) is None
+    queue.claim_reply("d")
+    clock.advance(queue.settings.delivery_lease_seconds)
+    delivery = measure("claim_reply after a lease has ended", queue.claim_reply, "d")
+    measure("settle a failure", queue.settle, delivery, delivered=False)
+    measure("recipients", queue.recipients)
+    measure("claim_notice", queue.runtime.claim_notice, "d", ["boss"], "")
+    for names in (["me"], ["nobody"]):
+        measure(f"has_open for {names}", Dispatcher(queue, SimpleNamespace(accept=print), recipients=names).has_open)
+
+
+def watch(measure, queue, task_ids):
+    def look(method, names):
+        def read(connection):
+            return method(ReadinessRepository(Unit(connection, queue.settings)), names)
+
+        return queue.runtime.transactions.read(read, by_index=True)
+
+    measure("watch queues", look, ReadinessRepository.of_queues, QUEUES)
+    measure("watch replies", look, ReadinessRepository.of_recipients, ["", "me", "nobody"])
+    measure("watch tasks", look, ReadinessRepository.of_tasks, task_ids)
+
+
+@pytest.fixture
+def seconds(monkeypatch):
+    """The monotonic clock, as a list of one number that only the test changes."""
+    now = [time.monotonic()]
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    return now
+
+
+def without_autovacuum(url):
+    """Otherwise it replaces the statistics and removes the dead rows that a test has chosen."""
+    if url.startswith("postgresql"):
+        run_script(
+            url, "".join(f"ALTER TABLE {t} SET (autovacuum_enabled = off);" for t in ("inbox", "tasks", "outbox"))
+        )
+
+
+def check_growth(url, seed, clock, seconds):
+    crowds, statistics = crowds_of(seed), STATISTICS[seed % len(STATISTICS)]
+    without_autovacuum(url)
+    with Queue.open(url, principal="me", backoff=2, delivery_backoff=2, clock=clock) as queue:
+        measure = Meter(queue.engine)
+
+        def call_everything(name):
+            seconds[0] += 60
+            queue.pause("paused")
+            task_id = send(measure, queue, name)
+            work(measure, queue, clock)
+            dispatch(measure, queue, clock)
+            watch(measure, queue, [task_id, "unknown"])
+            return dict(measure.costs)
+
+        def analyse(*when):
+            if statistics in when:
+                run_script(url, "ANALYZE;")
+                queue.engine.dispose()  # SQLite reads statistics when it connects.
+
+        queue.send_all([Message("other", {}) for _ in range(seed % 5)])
+        analyse("early")
+        call_everything("first")
+        if statistics == "before the crowds":
+            add(url, [Crowd("done", "'a'", "5", reply="sent", recipient="'me'")], 3)
+            analyse(statistics)
+        add(url, crowds, 1)
+        analyse("fresh")
+        before = call_everything("second")
+        add(url, crowds, 9)
+        analyse("fresh")
+        call_everything("third")
+        for name in limits_of(crowds):
+            del measure.costs[name]
+        measure.check(before, statistics, *crowds)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "6"))))
+def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkeypatch, seed):
+    if seed // 3 % 2:
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
+    check_growth(database_url, seed, clock, seconds)
+
+
+@only_sqlite
+@pytest.mark.parametrize("seed", range(1, int(os.environ.get(SEEDS_VARIABLE, "6")), 2))
+def test_9_20_no_call_grows_on_the_newest_sqlite(database_url, clock, seconds, seed):
+    pytest.importorskip("pysqlite3")
+    check_growth(database_url.replace("sqlite:", "sqlite+pysqlite3:"), seed, clock, seconds)
+
+
+@only_postgresql
+@pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "6")) // 3))
+def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypatch, seed):
+    """Beside a transaction that keeps its snapshot. The worker has emptied one queue, and the other has a backlog."""
+    if seed % 2:
+        monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
+    rng = random.Random(seed)
+    priority = rng.randrange(10)
+    crowds = [
+        Crowd("pending", "'a'", str(rng.randrange(priority, 10)), deadline="900"),
+        Crowd("pending", "'b'", str(rng.randrange(priority + 1))),
+        Crowd("done", "'a'", "0", reply="pending", recipient="'me'"),
+    ]
+    without_autovacuum(database_url)
+    with Queue.open(database_url, principal="me") as queue, contextlib.ExitStack() as stack:
+        measure, other = Meter(queue.engine), open_engine(database_url)
+        stack.callback(other.dispose)
+        report = stack.enter_context(other.connect()).execution_options(isolation_level="REPEATABLE READ")
+        report.exec_driver_sql("SELECT 1 FROM tasks")
+        queue.send_all([Message(name, {}, priority=priority) for name in "b" + "a" * 330])
+        for names in (QUEUES, ["a"]):
+            queue.finish_batch([(claim, 1) for claim in queue.claim_batch("w", 100, names)])
+        for _ in range(100):
+            queue.claim_reply("d")
+        costs = []
+        for times in (1, 9):
+            add(database_url, crowds, times)
+            run_script(
+                database_url,
+                "UPDATE tasks SET state = 'done', ended_at = 1 WHERE number > 1e6 AND state = 'pending';"
+                "UPDATE outbox SET state = 'sending', lease_until = 1 WHERE number > 1e6 AND state = 'pending';"
+                "UPDATE outbox SET state = 'sent', lease_until = NULL, ended_at = 1 WHERE lease_until = 1;"
+                + rng.choice(["", "ANALYZE;"]),
+            )
+            seconds[0] += 1
+            for _ in range(2):  # The first one searches from the start.
+                assert measure("claim", queue.claim, "w", ["a"])
+                assert measure("claim_batch of several queues", queue.claim_batch, "w", 3, QUEUES)
+                assert measure("claim_reply", queue.claim_reply, "d")
+            costs.append(dict(measure.costs))
+        measure.check(costs[0], *crowds)
