@@ -55,7 +55,7 @@ def modules_for(expression):
 def test_the_fault_is_noticed(tmp_path, postgres_server, fault):
     """In a copy of the library with the fault, at least one of the named tests fails."""
     unused = shutil.ignore_patterns("*.pyc.*", "baselines")  # The first are being written.
-    for folder in ("recovery", "migrations", "benchmarks", "tests"):
+    for folder in ("recovery", "migrations", "benchmarks", "tests", "tools"):
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=unused)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     changed = tmp_path / "recovery" / fault.file
