@@ -21,6 +21,8 @@ from recovery.model.workflows.arguments import contents_of
 from recovery.worker.steps import AsyncSteps, Steps
 
 LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_CLOSURE", "STORE_FAST_LOAD_FAST")
+CALLS: Final = ("CALL", "SEND", "FOR_ITER", "STORE_SUBSCR")
+"""A coroutine or a generator begins only when it is awaited or iterated."""
 LAST: Final = ("RETURN_VALUE", "RETURN_CONST", "RAISE_VARARGS", "RERAISE")
 ALWAYS_JUMPS: Final = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
 WITHS: Final = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
@@ -134,7 +136,7 @@ def _read(function: CodeType) -> _Code:
     calls = {
         place: span
         for place, each in enumerate(instructions)
-        if each.opname.startswith("CALL") and "INTRINSIC" not in each.opname
+        if each.opname.startswith(CALLS) and "INTRINSIC" not in each.opname
         if (span := _span_of(each)) not in withs or instructions[place + 1].opname in (*WITHS, "COPY")
     }
     return _Code(instructions, [each.offset for each in instructions], calls)
@@ -158,6 +160,8 @@ def _uses(function: CodeType, names: frozenset[tuple[str, str | None]]) -> froze
         if calls and code.instructions[calls[0] + 1].argval in STEPS:  # As in task.named(…).call(…).
             method = _span_of(code.instructions[calls[0] + 1])
             calls += [at for at, span in code.calls.items() if at > calls[0] and span[0] == method[0]][:1]
+        if calls and code.instructions[calls[-1] + 1].opname == "GET_AWAITABLE":
+            calls.append(next(at for at in code.calls if at > calls[-1]))
         uses |= {place, *calls}
     return frozenset(uses)
 

@@ -404,7 +404,7 @@ def behind_decorator(function):
     return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
 
 
-def without_the_question(pay):
+def without_the_question(pay):  # noqa: C901 - a list of small functions
     """Return handlers that have lost their last stored step, and pay after all steps."""
 
     def in_a_loop(payload, task):
@@ -441,8 +441,24 @@ def without_the_question(pay):
         await task.named("a").once(str, "a")
         pay()
 
-    plain = [in_a_loop, in_a_branch, on_one_line, with_a_cleanup, in_an_object, without_any_step]
-    return [*plain, coroutine, behind_decorator(coroutine)]
+    async def pay_later():
+        pay()
+
+    async def awaits_it(payload, task):
+        async with contextlib.nullcontext():
+            await task.named("a").once(str, "a")
+        await pay_later()
+
+    def receipts():
+        yield pay()
+
+    def iterates_it(payload, task):
+        task.named("a").once(str, "a")
+        for _ in receipts():
+            pass
+
+    plain = [iterates_it, in_a_loop, in_a_branch, on_one_line, with_a_cleanup, in_an_object, without_any_step]
+    return [*plain, awaits_it, coroutine, behind_decorator(coroutine)]
 
 
 @on_sqlite
@@ -470,11 +486,22 @@ def test_11_27_doctor_finds_the_steps_of_helpers(queue):
             return await task.named(name).once(str, name.lower())
 
         await check("a")
-        await check("b")
+        async with contextlib.nullcontext():
+            await check("b")
         await task.named("OK".lower()).ask("boss", "Refund it?".strip())
 
     started(queue, two_steps)
-    for handler in (two_steps, in_an_object, coroutine, lambda payload, task: two_steps(dict(payload), task)):
+
+    async def delegates(payload, task):
+        return await coroutine(payload, task)
+
+    for handler in (
+        two_steps,
+        delegates,
+        in_an_object,
+        coroutine,
+        lambda payload, task: two_steps(dict(payload), task),
+    ):
         assert [prediction.outcome for prediction in rehearse(queue, handler, ["request"])] == ["goes on"]
 
 
