@@ -267,21 +267,27 @@ def check_growth(url, seed, clock, seconds):
             watch(measure, queue, [task_id, "unknown"])
             return dict(measure.costs)
 
-        def analyse(*when):
-            if statistics in when:
-                run_script(url, "ANALYZE;")
+        def grow(more, times):
+            if "pysqlite3" in url:  # Two copies of SQLite do not see each other's locks.
+                queue.engine.dispose()
+            add(url, more, times)
+
+        def analyse(when):
+            if statistics == when:
+                with queue.engine.begin() as connection:  # What it stores depends on the version of SQLite.
+                    connection.exec_driver_sql("ANALYZE")
                 queue.engine.dispose()  # SQLite reads statistics when it connects.
 
         queue.send_all([Message("other", {}) for _ in range(seed % 5)])
         analyse("early")
         call_everything("first")
         if statistics == "before the crowds":
-            add(url, [Crowd("done", "'a'", "5", reply="sent", recipient="'me'")], 3)
+            grow([Crowd("done", "'a'", "5", reply="sent", recipient="'me'")], 3)
             analyse(statistics)
-        add(url, crowds, 1)
+        grow(crowds, 1)
         analyse("fresh")
         before = call_everything("second")
-        add(url, crowds, 9)
+        grow(crowds, 9)
         analyse("fresh")
         call_everything("third")
         for name in limits_of(crowds):
