@@ -28,6 +28,8 @@ from tests.upgrade.samples import run_script
 SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
 ROWS = 500
 """Of each crowd, at first."""
+STEPS_MAX = 10_000_000
+"""SQLite gives up after so many, because a bad join can take minutes."""
 LATER = "4e9"
 QUEUES = ("a", "b", "paused", "empty")
 """Those of the worker. Other workers have the queue `other`."""
@@ -149,6 +151,7 @@ class Meter:
 
     def _add_steps(self):
         self._cost += 50
+        return self._cost > STEPS_MAX
 
     def _add_plan(self, plan):
         if total := re.search(r"Buffers: shared(?: hit=(\d+))?(?: read=(\d+))?", plan):
@@ -319,7 +322,7 @@ def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypa
     priority = rng.randrange(10)
     crowds = [
         Crowd("pending", "'a'", str(rng.randrange(priority, 10)), deadline="900"),
-        Crowd("pending", "'b'", str(rng.randrange(priority + 1))),
+        Crowd("pending", "'b'", str(rng.randrange(priority + 1)), rows=5 * ROWS),
         Crowd("done", "'a'", "0", reply="pending", recipient="'me'"),
     ]
     without_autovacuum(database_url)
