@@ -137,6 +137,7 @@ def read_codex(log: Sequence[Event]) -> Report:
     end, session = _last(log, "turn.completed", "turn.failed"), _session(log, "thread_id")
     if end.get("type") != "turn.completed":
         began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
+        began |= not end and bool(_last(log, "turn.started"))  # It reports a command only after that has started.
         error = last_error(log)
         return Report(None, session, error=error, status=_status(error), began=began, has_ending=bool(end))
     items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]

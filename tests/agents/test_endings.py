@@ -131,6 +131,13 @@ def test_15_10_a_worker_that_takes_the_run_over_does_not_repeat_it(queue, printi
     assert queue.task(retry.task_id).result == {"answer": "Fixed."}
 
 
+@pytest.mark.parametrize(("last", "unknown_runs"), [("turn.started", 1), ("turn.failed", 0)])
+def test_16_3_a_turn_of_codex_that_is_cut_off_is_not_free(queue, printing, last, unknown_runs):
+    """It may have started a command that it has not yet reported."""
+    handler = printing("codex", {"type": "turn.started"}, {"type": last}, code=1)
+    assert work(queue, handler).unknown_cost_runs == unknown_runs
+
+
 def test_an_answer_of_grok_without_our_tools_gets_a_warning(queue, printing, caplog):
     """The text also stands in for the output of `grok mcp list`."""
     assert work(queue, printing("grok", text("recovery"), end("end_turn"), sends_to=["review"])).state == "done"

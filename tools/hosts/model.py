@@ -28,7 +28,12 @@ PRICE_USD = 0.040_02
 """Of each answer, at the prices of Claude Code's default model: $4 and $20 for a million tokens in and out."""
 TICKS = {"cost_in_usd_ticks": round(PRICE_USD * 10**10)}
 """How xAI's API tells Grok that price."""
-ASIDES = ("generate a very short title", "generating the session title", "Write an ultra-short dashboard line")
+ASIDES = (
+    "generate a very short title",
+    "generating the session title",
+    "Generate a session title",
+    "Write an ultra-short dashboard line",
+)
 """How codex-acp and Grok ask for a title or a summary."""
 ANSWERED: list[str] = []
 """The URL of the model, once for each of its answers."""

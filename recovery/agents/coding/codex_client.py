@@ -91,6 +91,7 @@ class Turn:
             thread = self._open_thread()
             emit("thread.started", thread_id=thread)
             self._stage = "turn"
+            emit("turn.started")
             turn = self._client.turn_start(thread, prompt).turn.id
             self._ids = thread, turn
             self._follow(turn)
