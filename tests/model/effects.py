@@ -91,6 +91,7 @@ class World:
         self.slips = random.Random(f"slips {seed}")
         for node in self.program.walk():
             node.wraps, node.has_bug = (self.slips.random() < 0.4 for _ in range(2))
+            node.has_bug &= share == 1  # Without names, its fix would be refused.
             node.takes_object = node.is_named and self.slips.random() < 0.5
         self.is_rehearsing, self.undone = False, set()
         self.parts = {node.label: node for node in self.program.walk() if node.kind == "part"}
@@ -144,7 +145,7 @@ class World:
 
     def run_guarded(self, node, task, who, trail):
         try:
-            if node.has_bug and all(each.is_named for each in self.program.walk() if each is not self.program):
+            if node.has_bug:
                 self.events["bug"] += 1
                 raise KeyError(node.label)
             self.run_block(node.body, task, who, trail)
