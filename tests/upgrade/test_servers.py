@@ -5,7 +5,7 @@ import sqlalchemy as sa
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 
-from recovery import Queue, SchemaMismatch, alembic_upgrade, migrate
+from recovery import InboxRepository, Queue, SchemaMismatch, Settings, alembic_upgrade, migrate
 from recovery.storage.migrate import migration_sql
 from recovery.storage.schema import VERSION
 from tests.plugins.commands import wait_for
@@ -88,3 +88,13 @@ def test_9_1_an_autovacuum_gives_way(private_postgres):
         wait_for(lambda: run("SELECT 1 FROM pg_stat_activity WHERE query ~ '^autovacuum: .*tasks'").first())
     upgrade(url, VERSION, "CREATE TABLE orders (id integer)")
     Queue.open(url).close()
+
+
+@only_postgresql
+def test_9_4_a_repository_under_another_search_path_suggests_the_schema(database_url):
+    """A migration on that connection would create a second set of tables."""
+    with plain_engine(database_url).begin() as connection:
+        connection.exec_driver_sql("CREATE SCHEMA acme; SET LOCAL search_path = acme")
+        with pytest.raises(SchemaMismatch, match=r"search path.*name it with schema="):
+            InboxRepository(connection, Settings(principal="shop")).send("mail", {})
+        InboxRepository(connection, Settings(principal="shop", schema="public")).send("mail", {})
