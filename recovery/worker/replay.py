@@ -244,7 +244,7 @@ class Replay:
         return notes
 
     def _warn(self, notes: Sequence[StepNote]) -> None:
-        more = f" There are {len(notes) - 1} more warnings." if len(notes) > 1 else ""
+        more = f" Further warnings: {len(notes) - 1}." if len(notes) > 1 else ""
         task, first = self._attempt.claim.task_id[:12], notes[0]
         text = f"Warning: Task {task}, {step_title(first.step)}: {REMARKS[first.kind]}.{more} See: recovery show {task}"
         logger.warning("%s", printable(text))

@@ -211,3 +211,10 @@ def test_4_28_sentry_gets_each_failure_with_the_scope_of_its_task(shop, way, sen
     assert [event["tags"]["recovery.task_id"] for event in events] == [ack.task_id for ack in acks[2:]]
     assert [[crumb["message"] for crumb in event["breadcrumbs"]["values"]] for event in events] == [["8"], ["9"]]
     assert [(event.get("user"), event["tags"]["recovery.is_final"]) for event in events] == [(None, "true")] * 2
+
+
+def test_16_4_a_drain_sees_the_caller_of_a_call_that_fails_for_the_budget(shop):
+    app = App()
+    app.handler("trip")(lambda payload, task: task.call_all([Message("model", {"n": n}) for n in range(3)]))
+    app.handler("model")(lambda payload: report_cost(1))
+    assert run_request(shop, app, shop.send("trip", {}, budget_usd=2).task_id).state == "failed"

@@ -230,7 +230,11 @@ def _differs(number: int, items: Items, wanted: WantedStep) -> Mismatch:
     """Say how a step differs from the stored one, without any payload."""
     before, now = _stored(items), _described(wanted.kind, wanted.targets)
     change = f"{before} has other arguments now" if before == now else f"it was {before}, and is now {now}"
-    if wanted.name is None:
+    if items[0].is_cleanup:
+        advice = (
+            "The stored one is a cleanup, which an earlier run took after an error. It may have undone other steps."
+        )
+    elif wanted.name is None:
         advice = "Code between steps runs again, so put what can vary into task.once or `recovery once`."
     else:
         advice = f"Its name is {wanted.name!r}: give a different step a new name."
