@@ -163,7 +163,8 @@ def test_10_2_classes():
     """All errors are RecoveryErrors; those about the caller's own arguments are ValueErrors too."""
     errors = [one for _, one in inspect.getmembers(recovery, inspect.isclass) if issubclass(one, Exception)]
     assert len(errors) >= 12
-    assert all(issubclass(error, RecoveryError) for error in errors)
+    others = {error.__name__ for error in errors if not issubclass(error, RecoveryError)}
+    assert others == {"Later", "Permanent", "Postponed", "Retry"}  # Handlers raise these.
     values = {error for error in errors if issubclass(error, ValueError)}
     assert values == {InvalidEnvelope, Unauthorized, PayloadCollision, Misconfigured}
 

@@ -91,6 +91,7 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
         ("put", "/v1/workers/{worker}"): ({"queues": ["secret"]}, 403),
         ("delete", "/v1/workers/{worker}"): (None, (204, None)),
         ("get", "/v1/token"): (None, 200),
+        ("post", "/v1/claims/begin"): (of_worker, hidden),
         **{
             ("post", f"/v1/claims/{verb}"): (of_worker, hidden)
             for verb in ("renew", "resume", "checkpoint", "finish", "fail", "release", "steps", "once", "approval")
