@@ -30,7 +30,10 @@ def pytest_collection_modifyitems(items):
 
     Between them, the order of names mixes modules that mostly wait for processes with those that compute.
     """
-    items.sort(key=lambda item: (item.path.name not in LONGEST, item.path.is_relative_to(CONTRACT), item.path.name))
+    ranks = {name: rank for rank, name in enumerate(LONGEST)}
+    items.sort(
+        key=lambda item: (ranks.get(item.path.name, len(ranks)), item.path.is_relative_to(CONTRACT), item.path.name)
+    )
 
 
 def pytest_collection_finish():

@@ -98,6 +98,8 @@ def limits_of(crowds):
         yield "has_open for ['nobody']"
     if any(crowd.state not in ENDED for crowd in crowds):
         yield "has_open without a pending task"
+    if any(crowd.state in ("suspended", "asked", "blocked") for crowd in crowds):
+        yield "has_open"  # One of its two queues has no pending task.
 
 
 def inserts(crowd, first, count):

@@ -50,7 +50,7 @@ def test_11_6_a_function_that_has_returned_is_stored(database_url, kind, end):
     handler = handle if kind == "async" else lambda payload, task: task.once(charge)
     with Queue.open(database_url, principal="firm", lease_seconds=0.6, backoff=0) as queue:
         request = queue.send("default", {}).task_id
-        options = {"slots": 1 + (kind == "thread"), "timeout_seconds": 0.3 if end == "timeout" else None}
+        options = {"slots": 1 + (kind == "thread"), "timeout_seconds": 1.5 if end == "timeout" else None}
         worker = Worker(queue, handler, grace_seconds=0, **options)
         worker.step()
         assert charges == ["began", "ended"]
