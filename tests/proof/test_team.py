@@ -43,7 +43,8 @@ def server():
 class Team:
     def __init__(self, command, reply_port):
         self.command, self.port, self.file = command, free_port(), command.folder / "team.toml"
-        script = BLOCK.search((ROOT / "docs/integrations/agents.md").read_text())[2]
+        blocks = BLOCK.findall((ROOT / "docs/integrations/agents.md").read_text())
+        (script,) = (text for _, text in blocks if "cat > team.toml" in text)
         script = script.replace("8053", str(reply_port)).replace('"echo"', AGENT).replace("0 2 * * *", "0 2 29 2 *")
         subprocess.run(["sh", "-ec", script], cwd=command.folder, check=True)
         self.browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor)
