@@ -59,9 +59,11 @@ class CallerCheck:
             try:
                 runner.read(lambda connection: check_schema(connection, runner.settings.tables))
             except SchemaMismatch as error:
-                is_elsewhere = not is_same and not is_in_memory(runner.connection.engine.url)
-                reason = self._explain_other(runner) if is_elsewhere else runner.explain_missing()
-                raise SchemaMismatch(reason or str(error)) from error.__cause__
+                if not is_same and not is_in_memory(runner.connection.engine.url):
+                    raise SchemaMismatch(self._explain_other(runner)) from error.__cause__
+                if runner.read(partial(_has_tables, runner.settings)):  # Then their revision is the problem.
+                    raise
+                raise SchemaMismatch(runner.explain_missing() or str(error)) from error.__cause__
         runner.has_tables_elsewhere = is_checked or not is_same
         self._is_same[dialect] = bool(is_same)
         paths.add(path)
