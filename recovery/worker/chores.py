@@ -13,6 +13,7 @@ from recovery.app import FunctionRoutes
 from recovery.errors import Busy, RecoveryError
 from recovery.model.traces import untraced
 from recovery.queue import Queue
+from recovery.worker.background import background_thread
 from recovery.worker.cron import DeclaredSchedules
 from recovery.worker.loop import NO_ANSWER, logger
 
@@ -58,14 +59,8 @@ class Chores:
         if self._clock is not None:
             yield
             return
-        has_ended = threading.Event()
-        thread = threading.Thread(target=self._repeat, args=[has_ended], name="recovery-chores", daemon=True)
-        thread.start()
-        try:
+        with background_thread("recovery-chores", self._repeat):
             yield
-        finally:
-            has_ended.set()
-            thread.join()
 
     @untraced()
     def _repeat(self, has_ended: threading.Event) -> None:

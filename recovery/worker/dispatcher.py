@@ -16,6 +16,7 @@ from recovery.model.validation import NAMES_MAX, checked_page_url
 from recovery.queue import Queue, database_runtime, delivery
 from recovery.queue.waking import Alarm
 from recovery.repositories.replies import ABSENT_SECONDS
+from recovery.worker.background import background_thread
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop
 
 PAGE_URL: Final = "http://127.0.0.1:8040"
@@ -140,9 +141,9 @@ def _is_notice(claimed: Delivery) -> bool:
 @contextmanager
 def renewed(queue: Queue, claimed: Delivery) -> Iterator[None]:
     """Renew a delivery every third of its lease, in a thread, while the block runs."""
-    ended, renew_lease = threading.Event(), queue.runtime.renew_notice if _is_notice(claimed) else queue.renew_reply
+    renew_lease = queue.runtime.renew_notice if _is_notice(claimed) else queue.renew_reply
 
-    def renew() -> None:
+    def renew(ended: threading.Event) -> None:
         while not ended.wait(queue.settings.delivery_lease_seconds / 3):
             try:
                 renew_lease(claimed)
@@ -151,10 +152,5 @@ def renewed(queue: Queue, claimed: Delivery) -> Iterator[None]:
             except RecoveryError:
                 continue  # The next renewal may still be in time.
 
-    thread = threading.Thread(target=renew, name="recovery-renew", daemon=True)
-    thread.start()
-    try:
+    with background_thread("recovery-renew", renew):
         yield
-    finally:
-        ended.set()
-        thread.join()

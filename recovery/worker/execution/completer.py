@@ -16,6 +16,7 @@ from recovery.model.messages import Claim
 from recovery.model.traces import untraced
 from recovery.queue import Queue
 from recovery.worker import endings
+from recovery.worker.background import background_thread
 from recovery.worker.execution.attempt import Attempt, Ending, Outcome
 from recovery.worker.execution.failures import Failures
 from recovery.worker.execution.state import LOCKED_MAX, Observers, RunState, WorkerState
@@ -147,10 +148,9 @@ class Completer:
     @contextmanager
     def storing_meanwhile(self) -> Iterator[None]:
         """While the scheduler's own thread runs a handler, perhaps for hours, let another one store the endings."""
-        has_returned = threading.Event()
 
         @untraced()
-        def store() -> None:
+        def store(has_returned: threading.Event) -> None:
             while self._unstored and not has_returned.wait(self._locked_seconds):
                 try:
                     if batch := self.next_batch():
@@ -161,13 +161,8 @@ class Completer:
                     self._state.abort(error)
                     return
 
-        thread = threading.Thread(target=store, name="recovery-store", daemon=True)
-        thread.start()
-        try:
+        with background_thread("recovery-store", store):
             yield
-        finally:
-            has_returned.set()
-            thread.join()
 
     def _forget(self, attempt: Attempt) -> Ending:
         self._locked.discard(attempt)

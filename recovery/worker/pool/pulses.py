@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from recovery.worker.background import background_thread
+
 BEAT_SECONDS: Final = 1.0
 FROZEN_SECONDS: Final = 10.0
 
@@ -25,21 +27,15 @@ class Pulses:
     @contextmanager
     def beating(self, number: int) -> Iterator[None]:
         """Beat for the process with this number, from 1. One that has left the block is not frozen."""
-        has_ended = threading.Event()
 
-        def beat() -> None:
+        def beat(has_ended: threading.Event) -> None:
             while not has_ended.is_set():
                 self._times[number - 1] = time.monotonic()
                 has_ended.wait(BEAT_SECONDS)
             self._times[number - 1] = math.inf
 
-        thread = threading.Thread(target=beat, name="recovery-pulse", daemon=True)
-        thread.start()
-        try:
+        with background_thread("recovery-pulse", beat):
             yield
-        finally:
-            has_ended.set()
-            thread.join()
 
     def problem(self) -> str | None:
         """Name a process that is frozen, if there is one."""
