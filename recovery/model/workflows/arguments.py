@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -39,17 +38,16 @@ def hash_arguments(call: partial[Any]) -> str:
     Earlier releases read only the start and the end.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
-    texts = {place: _encoded(value, Conversion("argument", JSON_VALUES_MAX)) for place, value in values.items()}
+    owner = getattr(call.func, "__self__", None)
+    with_owner = values if _identity_of(owner) is None else values | {"": owner}
+    conversions = {place: _RowsByIdentity("argument", JSON_VALUES_MAX) for place in with_owner}
+    texts = by_identity = {place: _encoded(value, conversions[place]) for place, value in with_owner.items()}
+    if has_rows := any(conversion.has_rows for conversion in conversions.values()):
+        texts = {place: _encoded(value, Conversion("argument", JSON_VALUES_MAX)) for place, value in values.items()}
     first = _hashed(texts, is_complete=None not in texts.values() if texts else not _hidden_state(call.func))
-    if "sqlalchemy.orm" not in sys.modules:
+    if not has_rows:
         return first
-    if _identity_of(owner := getattr(call.func, "__self__", None)) is not None:
-        values[""] = owner
-    conversions = {place: _RowsByIdentity("argument", JSON_VALUES_MAX) for place in values}
-    texts = {place: _encoded(value, conversions[place]) for place, value in values.items()}
-    if not any(conversion.has_rows for conversion in conversions.values()):
-        return first
-    second = _hashed(texts, is_complete=None not in texts.values())
+    second = _hashed(by_identity, is_complete=None not in by_identity.values())
     return f"{first[:HASH_CHARACTERS]}{SECOND}{second}{SECOND}{first[HASH_CHARACTERS:]}"
 
 
