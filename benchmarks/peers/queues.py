@@ -41,6 +41,11 @@ class Peer:
     def is_node(self) -> bool:
         return self.adapter.endswith(".cjs")
 
+    @property
+    def folder(self) -> Path:
+        """Where its packages are installed."""
+        return conda.cache_folder() / "peers" / self.packages[0]
+
 
 RECOVERY = Peer("recovery_adapter")
 EARLIER = Peer("recovery_adapter", is_earlier=True)
@@ -147,15 +152,10 @@ def _python(peer: Peer) -> str:
     base = os.environ.get("RECOVERY_PEERS_PYTHON") or (
         sys.executable if sys.version_info >= peer.python_min else conda.programs("python", "3.14") / "python"
     )
-    folder = conda.cache_folder() / "peers" / peer.packages[0]
-    python, installed = str(folder / "bin" / "python"), folder / "installed"
-    wanted = " ".join([str(Path(base).resolve()), *peer.packages])
-    if not installed.exists() or installed.read_text() != wanted:
-        say(f"Installing {' '.join(peer.packages)}")
-        create = [str(base), "-P", "-m", "venv", "--clear", str(folder)]
-        for command in (create, [python, "-P", "-m", "pip", "install", *peer.packages]):
-            subprocess.run(command, env=os.environ | {"PYTHONPATH": ""}, capture_output=True, text=True, check=True)
-        installed.write_text(wanted)
+    python = str(peer.folder / "bin" / "python")
+    create = [str(base), "-P", "-m", "venv", "--clear", str(peer.folder)]
+    install = [python, "-P", "-m", "pip", "install", *peer.packages]
+    _install_once(peer, [str(Path(base).resolve()), *peer.packages], [create, install], PYTHONPATH="")
     return python
 
 
@@ -164,15 +164,20 @@ def _node(peer: Peer) -> tuple[str, Path]:
     npm = shutil.which("npm") if shutil.which("node") else None
     programs = Path(npm).parent if npm else conda.programs("nodejs", "22")
     search_path = os.pathsep.join([str(programs), os.environ.get("PATH", os.defpath)])
-    folder = conda.cache_folder() / "peers" / peer.packages[0]
-    installed, wanted = folder / "installed", " ".join(peer.packages)
+    install = [str(programs / "npm"), "install", "--prefix", str(peer.folder), "--ignore-scripts", *peer.packages]
+    _install_once(peer, peer.packages, [install], PATH=search_path)
+    return str(shutil.which("node", path=search_path)), peer.folder / "node_modules"
+
+
+def _install_once(peer: Peer, contents: Sequence[str], commands: Iterable[list[str]], **variables: str) -> None:
+    """Run the commands, unless the queue's folder already has these contents."""
+    installed, wanted = peer.folder / "installed", " ".join(contents)
     if not installed.exists() or installed.read_text() != wanted:
-        say(f"Installing {wanted}")
-        folder.mkdir(parents=True, exist_ok=True)
-        command = [str(programs / "npm"), "install", "--prefix", str(folder), "--ignore-scripts", *peer.packages]
-        subprocess.run(command, env=os.environ | {"PATH": search_path}, capture_output=True, text=True, check=True)
+        say(f"Installing {' '.join(peer.packages)}")
+        peer.folder.mkdir(parents=True, exist_ok=True)
+        for command in commands:
+            subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=True)
         installed.write_text(wanted)
-    return str(shutil.which("node", path=search_path)), folder / "node_modules"
 
 
 @contextlib.contextmanager
