@@ -89,7 +89,7 @@ def read_claude(log: Sequence[Event]) -> Report:
     end = _last(log, "result")
     subtype = _text(end.get("subtype", "success"))
     claims_success = bool(end) and not end.get("is_error") and not subtype.startswith("error")
-    unknown = _unknown(subtype, ("success",)) if claims_success else ""
+    unknown = _unknown_ending(subtype, ("success",)) if claims_success else ""
     is_done = claims_success and not unknown
     limit = _object(_last(log, "rate_limit_event").get("rate_limit_info"))
     start = next((event for event in _of_type(log, "system") if event.get("subtype") == "init"), {})
@@ -160,7 +160,7 @@ def read_codex_server(log: Sequence[Event]) -> Report:
         error_code=ending if is_refused else code,
         resets_at=_reset_of_codex(log) if code == "usage_limit_reached" else None,
         denied_tools=_denied_kinds(log),
-        unknown_ending=_unknown(ending, ("failed", "interrupted")) if end else "",
+        unknown_ending=_unknown_ending(ending, ("failed", "interrupted")) if end else "",
     )
 
 
@@ -196,7 +196,7 @@ def read_grok(log: Sequence[Event]) -> Report:
         began=not shows_all or any(event.get("type") not in ("available_commands", "error") for event in log),
         run_cost_usd=_number(end.get("total_cost_usd", last.get("total_cost_usd"))),
         has_ending=bool(last),
-        unknown_ending=_unknown(stop_reason, STOP_REASONS) if end else "",
+        unknown_ending=_unknown_ending(stop_reason, STOP_REASONS) if end else "",
     )
 
 
@@ -217,7 +217,7 @@ def read_acp(log: Sequence[Event]) -> Report:
         denied_tools=_denied_kinds(log),
         lacks_our_tools=bool(end.get("lacks_our_tools")),
         has_ending=bool(end or failure),
-        unknown_ending=_unknown(stop_reason, STOP_REASONS) if end else "",
+        unknown_ending=_unknown_ending(stop_reason, STOP_REASONS) if end else "",
     )
 
 
@@ -245,8 +245,8 @@ def tokens(usage: Mapping[str, Any] | None) -> int | None:
     return sum(int(_number(counts.get(name)) or 0) for name in TOKEN_COUNTS) if counts else None
 
 
-def _unknown(ending: str, known: Sequence[str]) -> str:
-    return "" if ending in known else repr(ending[:40])
+def _unknown_ending(ending: str, valid_endings: Sequence[str]) -> str:
+    return "" if ending in valid_endings else repr(ending[:40])
 
 
 def _status(error: str) -> int | None:

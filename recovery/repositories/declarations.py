@@ -86,19 +86,19 @@ class DeclarationRepository(Repository):
         locked = self.execute(free.with_for_update(skip_locked=True)).scalars().all()
         self.execute(sa.update(table).where(table.c.name.in_(locked)).values(declared_at=self._schedules.now()))
 
-    def declare(self, declaration: Declaration, known: Collection[str], since: float | None) -> None:
+    def declare(self, declaration: Declaration, own_names: Collection[str], since: float | None) -> None:
         """Store a schedule with its pause, in place of those of its former names.
 
-        `known` has the names of the schedules that the worker's functions could have. `since` is when the worker last
-        looked: a time after that is not lost, whatever others have made of the schedule.
+        `own_names` are the schedules that the worker's functions could have. `since` is when the worker last checked
+        its schedules. A run that fell due after that is not lost, even if other workers have changed the schedule.
         """
         definition, former_names = declaration
         name, cron = definition["name"], Cron(definition["cron"], definition["zone"])
         self._fire_if_live(name)
         successor = None if (state := self._state(name)) is None else state.renamed_to
-        if successor is None or successor in known or self._schedules.lock(successor) is None:
+        if successor is None or successor in own_names or (renamed := self._schedules.lock(successor)) is None:
             successor = None
-        elif is_live(self._schedules.lock(successor), self._schedules.now()):
+        elif is_live(renamed, self._schedules.now()):
             return  # Other workers know the function under both names.
         before = self._schedules.lock(name)
         self._schedules.add(definition, replaces=True)

@@ -67,7 +67,7 @@ def may_end(claim: Claim) -> bool:
 
 
 def are_different(claims: Iterable[Claim]) -> bool:
-    """Whether no task has two of these claims. Otherwise their order matters."""
+    """Whether each claim is on a different task. If two share a task, their order matters."""
     task_ids = [str(claim.task_id) for claim in claims]
     return len(set(task_ids)) == len(task_ids)
 
@@ -94,10 +94,8 @@ class ShortPaths(Repository):
     def finish(self, ends: Sequence[End]) -> Collection[str]:
         """End the usual ones of different tasks as done, and return their ids. Locked ones are left."""
         by_number = all(end.number is not None for end in ends)
-        statement, values = (
-            _finish(self.tables, by_number=by_number),
-            {"now": self.host_time(), "ends": _as_lines(ends)},
-        )
+        statement = _finish(self.tables, by_number=by_number)
+        values = {"now": self.host_time(), "ends": _as_lines(ends)}
         ((places, written),) = self.backend.execute(self.connection, statement, values).rows
         if not places:
             return ()
@@ -147,18 +145,18 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str]) -> sa.Executable:
     """The times are those of `NewMessage.times`. The clock is read after the wait for another sender."""
 
-    def given(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
+    def parameters(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
         return {name: sa.bindparam(f"new_{name}", type_=table.c[name].type) for name in names}
 
     def seconds(name: str) -> sa.ColumnElement[float]:
         return sa.bindparam(name, type_=sa.Double)
 
-    insert = postgresql.insert(tables.inbox).values(given(tables.inbox, inbox_names))
+    insert = postgresql.insert(tables.inbox).values(parameters(tables.inbox, inbox_names))
     insert = insert.on_conflict_do_nothing(index_elements=["task_id"])
     new = insert.returning(tables.inbox.c.number, NOW.label("now")).cte("message")
     available_at = sa.func.greatest(new.c.now + seconds("delay"), seconds("run_at"), type_=sa.Double)
     deadline = sa.func.coalesce(seconds("until"), available_at + seconds("expires_in"))
-    values = given(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
+    values = parameters(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
     values |= {"received_at": new.c.now, "available_at": available_at, "deadline": deadline}
     in_time = sa.select(*values.values()).where(deadline > available_at)
     task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(ONE).cte("task")
@@ -168,16 +166,16 @@ def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str])
 def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
     """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
     inbox, task = tables.inbox, tables.tasks.alias("e")
-    lines = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
-    given = lines.table_valued("line", with_ordinality="place", name="given").render_derived()
+    split = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
+    lines = split.table_valued("line", with_ordinality="place", name="lines").render_derived()
     number, task_id, owner, fence, result = (
-        sa.func.split_part(given.c.line, sa.literal_column("chr(9)"), sa.literal_column(str(at))) for at in range(1, 6)
+        sa.func.split_part(lines.c.line, sa.literal_column("chr(9)"), sa.literal_column(str(at))) for at in range(1, 6)
     )
     if by_number:  # After a restore, another task may have that number.
         stored_id = sa.select(inbox.c.task_id).where(inbox.c.number == task.c.number).correlate(task).scalar_subquery()
         is_its: Any = (task.c.number == sa.cast(number, sa.BigInteger)) & (stored_id == task_id)
     else:
-        stored = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).correlate(given).scalar_subquery()
+        stored = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).correlate(lines).scalar_subquery()
         is_its = task.c.number == stored
     valid = sa.select(task.c.number, task.c.reply_to).where(
         is_its,
@@ -189,7 +187,7 @@ def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
         task.c.caller.is_(None),
     )
     locked = valid.with_for_update(key_share=True, skip_locked=True).lateral("valid")
-    ends = sa.select(given.c.place, result.label("result"), locked).join_from(given, locked, sa.true())
+    ends = sa.select(lines.c.place, result.label("result"), locked).join_from(lines, locked, sa.true())
     return ends.cte("ends").prefix_with("MATERIALIZED")
 
 
@@ -218,7 +216,7 @@ def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
 
 @cache
 def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Executable:
-    """Search, and claim what was found. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
+    """Search, and claim the matches. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
 
     The search always has a row, so an answer without one says that nothing was done.
     """
@@ -229,16 +227,16 @@ def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Execu
         ends = _valid_ends(tables, by_number=True)
         can_all_end = _count(ends) == sa.bindparam("count", type_=sa.Integer)
         search, ended_count = sa.select(search.subquery("search")).where(can_all_end), _end(tables, ends, can_all_end)
-    found = search.cte("found").prefix_with("MATERIALIZED")
-    is_last_search = sa.false() if kind.has_bookmark else found.c.priority < ZERO
-    is_usual = sa.case((found.c.number.is_(None), is_last_search), else_=found.c.budget_usd.is_(None))
-    now = sa.func.max(found.c.now)
+    matches = search.cte("matches").prefix_with("MATERIALIZED")
+    is_last_search = sa.false() if kind.has_bookmark else matches.c.priority < ZERO
+    is_usual = sa.case((matches.c.number.is_(None), is_last_search), else_=matches.c.budget_usd.is_(None))
+    now = sa.func.max(matches.c.now)
     usual = sa.select(now.label("now"), (now + sa.bindparam("seconds", type_=sa.Double)).label("lease_until"))
-    claim = usual.having(sa.func.bool_and(is_usual), sa.func.min(found.c.deadline) > now).cte("claim")
+    claim = usual.having(sa.func.bool_and(is_usual), sa.func.min(matches.c.deadline) > now).cte("claim")
     lease_until = _value(claim.c.lease_until)
-    update = sa.update(tasks).where(is_any(tasks.c.number, _value(found.c.number)), lease_until.is_not(None))
+    update = sa.update(tasks).where(is_any(tasks.c.number, _value(matches.c.number)), lease_until.is_not(None))
     update = update.values(state=_text(states.RUNNING), owner=sa.bindparam("by", type_=sa.Text), resumes=ZERO)
     update = update.values(claimed_at=_value(claim.c.now), lease_until=lease_until)
     update = update.values(attempts=tasks.c.attempts + ONE, fence=tasks.c.fence + ONE)
     written = _count(update.returning(ONE).cte("claimed")) + ended_count
-    return built_once(sa.select(found, lease_until.label("lease_until"), written.label("written")))
+    return built_once(sa.select(matches, lease_until.label("lease_until"), written.label("written")))

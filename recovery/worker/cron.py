@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-import sqlalchemy as sa
-
 from recovery.app import FunctionRoutes, schedule_name
 from recovery.errors import Busy, InvalidEnvelope, Misconfigured, RecoveryError
 from recovery.model.inputs.schedules import checked_schedule
@@ -17,8 +15,8 @@ from recovery.model.suggestions import suggested
 from recovery.operations.firing import ROW_LOCK_SECONDS
 from recovery.queue import Queue
 from recovery.queue.runtime import DatabaseRuntime
-from recovery.repositories import Unit
 from recovery.repositories.declarations import RENEW_SECONDS, Declaration, DeclarationRepository, Declared, is_live
+from recovery.repositories.public import Units
 from recovery.storage.log import warn_once
 from recovery.worker.loop import NO_ANSWER, logger
 
@@ -73,12 +71,13 @@ class DeclaredSchedules:
         runtime = self._queue.runtime
         if not self._known or not isinstance(runtime, DatabaseRuntime):
             return
-        stored = runtime.transactions.read(lambda connection: self._repository(connection).all())
+        units = Units(runtime.transactions, self._queue.settings)
+        stored = units.read(lambda unit: DeclarationRepository(unit).all())
         busy = None
         for name, change in self._changes(stored).items():
             try:
-                runtime.transactions.write(
-                    lambda connection: change(self._repository(connection)),  # noqa: B023 - it is called at once
+                units.write(
+                    lambda unit: change(DeclarationRepository(unit)),  # noqa: B023 - it is called at once
                     repeatable=True,
                     row_lock_seconds=ROW_LOCK_SECONDS,
                 )
@@ -94,9 +93,6 @@ class DeclaredSchedules:
         self._looked_at = stored.now
         self._name_left_behind(stored)
 
-    def _repository(self, connection: sa.Connection) -> DeclarationRepository:
-        return DeclarationRepository(Unit(connection, self._queue.settings))
-
     def _changes(self, stored: Declared) -> dict[str, Callable[[DeclarationRepository], object]]:
         """Return a transaction for each schedule that needs one. Usually, one for all says that they are declared."""
         changes: dict[str, Callable[[DeclarationRepository], object]] = {}
@@ -104,7 +100,7 @@ class DeclaredSchedules:
         for name, declaration in self._declared.items():
             if is_first or not stored.is_stored(declaration):
                 changes[name] = partial(
-                    DeclarationRepository.declare, declaration=declaration, known=self._known, since=since
+                    DeclarationRepository.declare, declaration=declaration, own_names=self._known, since=since
                 )
             elif stored.now - (stored.rows[name].declared_at or 0) >= RENEW_SECONDS:
                 unchanged.append(name)

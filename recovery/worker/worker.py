@@ -106,8 +106,9 @@ class Worker(FormerWorkerMethods):
                 "A handler takes `task`, but nobody is named as the sender of its calls. Start the worker with "
                 "--as NAME, or open its queue with principal=..."
             )
-        check_guards(queue, [callee for group in self.slots for callee in group.callees], approval_valid_seconds)
-        check_sessions(queue, [callee for group in self.slots for callee in group.callees])
+        callees = [callee for group in self.slots for callee in group.callees]
+        check_guards(queue, callees, approval_valid_seconds)
+        check_sessions(queue, callees)
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._take_overrides()
         self.queues = self.execution_state.queues

@@ -11,6 +11,7 @@ import pytest
 from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
+from tests.agents.test_acp import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
 pytestmark = on_sqlite
@@ -41,12 +42,6 @@ def work(queue, *steps, arguments=(), attempts=1, max_attempts=3, **options):
     for _ in range(attempts):
         Worker(queue, AgentHandler(queue, "codex-server", arguments, **options)).run(once=True)
     return queue.task(task_id)
-
-
-def heard(folder, method):
-    """Return the parameters that the server got with a method, or for None the answers to its requests."""
-    messages = map(json.loads, (folder / "heard").read_text().splitlines())
-    return [message.get("params") or message["result"] for message in messages if message.get("method") == method]
 
 
 @pytest.mark.parametrize(

@@ -214,10 +214,10 @@ class Trial:
         """A command of recovery."""
         return [sys.executable, "-m", "recovery", *arguments]
 
-    def recovery(self, *arguments: str, given: str | None = None) -> str:
+    def recovery(self, *arguments: str) -> str:
         """Run a command, and return what it prints."""
         ran = subprocess.run(
-            self.command(*arguments), cwd=self.folder / "work", env=self.environment, input=given,
+            self.command(*arguments), cwd=self.folder / "work", env=self.environment,
             capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS,
         )  # fmt: skip
         return ran.stdout

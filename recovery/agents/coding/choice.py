@@ -23,7 +23,7 @@ def choose_agent(
     if agent == codex_server.NAME:
         if mode is not None:
             raise Misconfigured("--mode is for --agent acp. For Codex, write: -- -c sandbox_mode=workspace-write")
-        options = _allowing(allow, codex_server.KINDS)
+        options = _allow_options(allow, codex_server.KINDS)
         if find_spec("openai_codex") is None:
             raise Misconfigured("--agent codex-server needs OpenAI's library: pip install openai-codex")
         return "codex", codex_server.profile(options), list(arguments)
@@ -32,15 +32,15 @@ def choose_agent(
         raise Misconfigured(f"The agents are {names} and {acp.NAME}. For another program, write it after two dashes.")
     if not arguments:
         raise Misconfigured("--agent acp needs the agent's command after two dashes, for example: -- grok agent stdio")
-    options = _allowing(allow, acp.KINDS) + ([] if mode is None else [f"--mode={mode}"])
+    options = _allow_options(allow, acp.KINDS) + ([] if mode is None else [f"--mode={mode}"])
     if find_spec("acp") is None:
         raise Misconfigured("--agent acp needs two libraries: pip install agent-client-protocol mcp")
     return arguments[0], acp.PROFILE, [*options, "--", *arguments]
 
 
-def _allowing(allow: Sequence[str], known: Sequence[str]) -> list[str]:
+def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str]:
     """Return the options that pass `--allow` on to a client."""
     kinds = [kind.strip() for text in ([allow] if isinstance(allow, str) else allow) for kind in text.split(",")]
-    if unknown := [kind for kind in kinds if kind not in known]:
-        raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(known)}.")
+    if unknown := [kind for kind in kinds if kind not in valid_kinds]:
+        raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(valid_kinds)}.")
     return [f"--allow={kind}" for kind in kinds]

@@ -115,7 +115,7 @@ class Turn:
     def _open_thread(self) -> str:
         self._client.start()
         self._client.initialize()
-        # By default, a second model may grant approvals in our place.
+        # Codex could let another model approve its requests. With "user", they come to this client.
         method, setup = "thread/start", {"approvalsReviewer": "user"}
         if self._options.session is not None:
             # A new thread is in the server's folder anyway. Naming that would mark it as trusted in config.toml.

@@ -117,7 +117,7 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """Also replaces what only an annotation could restore: other collections, keys that are no text, and subclasses."""
+    """Also converts other collections, non-string keys and subclasses. Only an annotation can restore their types."""
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:
         return super().plain(value, levels, in_dataclass=in_dataclass)

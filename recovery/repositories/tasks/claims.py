@@ -87,10 +87,8 @@ class ClaimRepository(Repository):
         self, queues: Sequence[str], limit: int, bookmark: Mapping[str, Any], *, with_isolated: bool
     ) -> list[SearchRow]:
         """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first."""
-        dialect, kind = (
-            self.connection.dialect.name,
-            Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1),
-        )
+        dialect = self.connection.dialect.name
+        kind = Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1)
         parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated, **bookmark}
         rows: list[SearchRow] = []
         priority_max, even_if_overdue = PRIORITY_MAX, False

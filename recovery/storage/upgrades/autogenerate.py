@@ -108,10 +108,8 @@ def _is_for(call: dict[str | None, ast.expr], tables: Tables, migration: Migrati
     own = {"schema": tables.schema or "", "table_prefix": tables.prefix}
     defaults = own if None in call else {"schema": None, "table_prefix": ""}
     where: dict[str, Any] = {name: _literal(call[name], own[name]) if name in call else defaults[name] for name in own}
-    meant, default = (
-        tables_for(backends.backend_of(migration.connection), **where),
-        migration.dialect.default_schema_name,
-    )
+    meant = tables_for(backends.backend_of(migration.connection), **where)
+    default = migration.dialect.default_schema_name
     return meant.prefix == tables.prefix and (meant.schema or default) == (tables.schema or default)
 
 

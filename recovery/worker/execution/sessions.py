@@ -124,7 +124,7 @@ class Sessions:
 
 
 class _Transaction:
-    """The transaction of one attempt. Under asyncio, `session` is the plain one inside the AsyncSession."""
+    """The transaction of one attempt. For an async function, `session` is the Session that its AsyncSession wraps."""
 
     def __init__(
         self,

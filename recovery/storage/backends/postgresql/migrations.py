@@ -81,7 +81,7 @@ BEGIN
     END LOOP;
 END $$"""
 
-SPLIT: Final = "An earlier upgrade has created some tables of recovery in another schema than the rest."
+SPLIT: Final = "An earlier upgrade put some of recovery's tables in another schema."
 # A schema with a version table of its own has another queue. Its key's name tells our table from the application's.
 STRAYS: Final = sa.text("""SELECT 'ALTER TABLE ' || CAST(stray.relnamespace AS regnamespace) || '.' || stray.relname
     || ' SET SCHEMA ' || CAST(home.relnamespace AS regnamespace) || ';'
