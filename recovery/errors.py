@@ -102,7 +102,7 @@ class WrongState(RecoveryError):
 
 
 class CallFailed(RecoveryError):
-    """A call or question of a handler has ended, and is not done. Uncaught, this fails the handler's task at once.
+    """A call, question or wait for an event has ended, and is not done. Uncaught, this fails the task at once.
 
     `task_id`, `state` and `reason` are those of the call, and `step` is the number of its step.
     """

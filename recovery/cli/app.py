@@ -24,6 +24,7 @@ GROUPS: Final = {
     "Send and work": {
         "send": ("send:send", "Send a text, or a file of messages."),
         "schedule": ("schedule:schedules", "Send a task at the times of a cron expression."),
+        "emit": ("emit:emit", "Emit an event that tasks can wait for."),
         "wait": ("wait:wait", "Wait for a task, and print its result."),
         "work": ("work:WorkOptions", "Run a handler, a program or an agent for each task."),
         "deliver": ("deliver:DeliverOptions", "Deliver replies and questions to receivers."),
@@ -32,6 +33,7 @@ GROUPS: Final = {
     "Take steps in a script": {
         "call": ("steps:step", "Send a task, and go on with its result."),
         "ask": ("steps:step", "Ask a person, and go on with the answer."),
+        "wait-for": ("steps:step", "Wait for an event, and go on with its payload."),
         "sleep": ("steps:step", "Wait without holding a worker."),
         "once": ("steps:step", "Run a command once, and keep what it prints."),
     },
@@ -79,7 +81,7 @@ PASSES_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": Tru
 CONTEXT_SETTINGS: Final[dict[str, dict[str, Any]]] = {
     "up": PASSES_OPTIONS,
     # These have their own help.
-    **dict.fromkeys(("bench", "call", "ask", "sleep", "once"), PASSES_OPTIONS | {"help_option_names": []}),
+    **dict.fromkeys(("bench", "call", "ask", "wait-for", "sleep", "once"), PASSES_OPTIONS | {"help_option_names": []}),
 }
 OWN_TABLES: Final = ("demo", "bench", "torture")
 """These create and drop tables of their own, which do not belong in the schema of a real queue."""

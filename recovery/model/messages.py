@@ -15,7 +15,11 @@ from recovery.model.encoding import canonical
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
 QUESTION_ATTEMPTS: Final = 0
-"""The `max_attempts` of a question, and of no other task: no worker may attempt it."""
+"""The `max_attempts` of a question or a wait for an event, and of no other task: no worker may attempt it."""
+EVENT_PREFIX: Final = "recovery:event:"
+"""The message id of an event goes on with a hash of its queue and its name."""
+AWAITED_KEY: Final = "recovery:events"
+"""The key of a wait's payload that lists the names of its events."""
 FUNCTION_KEY: Final = "recovery:function"
 """The key of a payload that names a task function. No parameter can have this name."""
 
@@ -346,7 +350,18 @@ class Task:
     @property
     def is_question(self) -> bool:
         """Whether this is a question to the person whom `queue` names."""
-        return self.max_attempts == QUESTION_ATTEMPTS
+        return self.max_attempts == QUESTION_ATTEMPTS and not self.awaited_events
+
+    @property
+    def awaited_events(self) -> tuple[str, ...]:
+        """The names of the events, if this task is the wait of a `wait_for` step."""
+        is_wait = self.max_attempts == QUESTION_ATTEMPTS and isinstance(self.payload, dict)
+        return tuple(self.payload.get(AWAITED_KEY, ())) if is_wait else ()
+
+    @property
+    def is_event(self) -> bool:
+        """Whether this is an event, which `emit` has stored. Its name is the `title`."""
+        return self.message_id.startswith(EVENT_PREFIX)
 
     @property
     def function(self) -> str | None:

@@ -25,7 +25,7 @@ DROPPED: Final = "dropped"
 
 TASK_ACTIVE: Final = (PENDING, RUNNING)
 TASK_PARKED: Final = (SUSPENDED, ASKED, BLOCKED)
-"""Open, and never claimed: such a task waits for its calls, for an answer, or for its key."""
+"""Open, and never claimed: such a task waits for its calls, for an answer, or for its key or event."""
 TASK_OPEN: Final = TASK_ACTIVE + TASK_PARKED
 TASK_ENDED: Final = (DONE, FAILED, CANCELLED, EXPIRED, HOP_LIMIT)
 TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)

@@ -224,6 +224,10 @@ def _received(task: Task) -> str:
     retry = "" if task.retry_of is None else f", as a retry of task {task.retry_of[:12]}"
     if task.is_question:
         return f"a question from {task.sender!r} to {task.queue!r}, for task {str(task.caller)[:12]}{retry}"
+    if task.is_event:
+        return f"the event {task.title!r} from {task.sender!r} to {task.queue!r}"
+    if task.awaited_events:
+        return f"a wait for an event, for task {str(task.caller)[:12]}{retry}"
     what = f"message {in_quotes(task.message_id)}" if task.caller is None else f"a call of task {task.caller[:12]}"
     function = [] if task.function is None else [f"for the function {task.function!r}"]
     return ", ".join([f"{what} from {task.sender!r}{retry}", *function, *describe_options(task)])
@@ -234,6 +238,8 @@ def _work(task: Task, now: float) -> str:
         if task.state != states.DONE:
             return "not answered"
         return f"{task.owner!r} answered {quoted_text(shortened(task.result, TEXT_CHARACTERS))}"
+    if task.is_event or task.awaited_events:
+        return "none: no worker claims an event, or a wait for one"
     if task.owner is None:
         return "not claimed yet" if task.state in states.TASK_OPEN else "never claimed"
     attempts = f"attempt {task.attempts} of {task.max_attempts}" if task.attempts else "no attempt counted"
@@ -309,7 +315,10 @@ def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: f
 
 
 def _next_of_parked(task: Task, steps: Sequence[StepStatus], now: float) -> str | None:
-    """Say what a suspended task or a question waits for."""
+    """Say what a suspended task, a question or the wait for an event waits for."""
+    if task.awaited_events and task.state == states.BLOCKED and task.deadline > now:
+        event = f"{task.payload['sender']!r} emits {' or '.join(map(repr, task.awaited_events))} to {task.queue!r}"
+        return f"{event}, or the wait expires in {ago(task.deadline - now)}"
     if task.state not in (states.SUSPENDED, states.ASKED) or task.deadline <= now:
         return None
     if task.state == states.ASKED:

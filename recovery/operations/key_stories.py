@@ -9,7 +9,7 @@ from recovery.repositories.rows import StoredTaskRow
 
 def place_in_line(unit: Unit, row: StoredTaskRow) -> str | None:
     """Say what a blocked task waits for. The task of another sender is not named (clause 6.9)."""
-    if row.state != states.BLOCKED or row.deadline <= row.now:
+    if row.state != states.BLOCKED or row.key is None or row.deadline <= row.now:
         return None
     holder, ahead = KeyRepository(unit).ahead_of(row)
     if holder is None or holder.state in states.TASK_ENDED:

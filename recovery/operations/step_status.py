@@ -30,7 +30,7 @@ ANEW: Final = "anew"
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """A step of a task, or one of its calls. `target` is the queue, the person or the function.
+    """A step of a task, or one of its calls. `target` is the queue, the person, the function or the event.
 
     `at` is when the call or question ended, or when the sleep ends. `question` and `answer` have the first 200
     characters, and `by` is who answered. For a step after the one that has failed the task, `in_retry` is `kept` or
@@ -185,6 +185,8 @@ def waiting_for(steps: Sequence[StepStatus]) -> str:
     first = calls[0]
     if first.kind == StepKind.ASK:
         what = f"an answer from {first.target!r}"
+    elif first.kind == StepKind.WAIT:
+        what = f"the event {first.target!r}"
     else:
         what = f"{'its call' if len(calls) == 1 else f'{len(calls)} calls, the first'} to {first.target!r}"
     return f"it waits for {what}; see: recovery show {str(first.task_id)[:12]}"

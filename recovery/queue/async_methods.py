@@ -54,6 +54,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
     release = awaited(Methods.release)
     questions = awaited(Methods.questions)
     answer = awaited(Methods.answer)
+    emit = awaited(Methods.emit)
     cancel = awaited(Methods.cancel)
     retry = awaited(Methods.retry)
     retry_batch = awaited(Methods.retry_batch)

@@ -11,7 +11,7 @@ from recovery.model.exchange import Update
 from recovery.model.inputs.claims import checked_claim
 from recovery.model.inputs.costs import RunCost
 from recovery.model.inputs.messages import NewMessage
-from recovery.model.messages import Claim
+from recovery.model.messages import AWAITED_KEY, Claim
 from recovery.model.validation import checked_delay
 from recovery.model.workflows.steps import NewStep, StepKind
 
@@ -78,6 +78,10 @@ def _step_body(step: NewStep) -> dict[str, Any]:
         return body | {"kept": step.kept, "seconds": step.seconds}
     if step.kind is StepKind.SLEEP:
         return body | {"seconds": step.seconds}
+    if step.kind is StepKind.WAIT:
+        (wait,) = step.messages
+        payload = json.loads(wait.payload)
+        return {**body, "events": payload[AWAITED_KEY], "sender": payload["sender"], **_own_time(wait)}
     if step.kind is StepKind.ASK:
         (question,) = step.messages
         return {**body, "to": question.queue, **json.loads(question.payload), **_own_time(question)}

@@ -29,6 +29,8 @@ FUNCTION_FILTER: Final = 5
 """The first protocol that lists tasks by function and by the state `open`."""
 STEP_FACTS: Final = 5
 """The first protocol that records cleanups, and the beginning of a `once`."""
+EVENTS: Final = 5
+"""The first protocol with events."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

@@ -62,12 +62,13 @@ from recovery.model.validation import (
     is_text_key,
     safe_text,
 )
+from recovery.model.workflows.events import event_message
 from recovery.operations.explain import Explanation
 from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.queue import receive_each
 from recovery.queue.runtime import NOT_OFFERED
 from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
-from recovery.remote.protocol import from_json, in_path
+from recovery.remote.protocol import EVENTS, from_json, in_path
 from recovery.remote.runtime import RemoteRuntime
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.repositories.arguments import (
@@ -235,6 +236,13 @@ class RemoteQueue(HasSession, FormerQuiet):
     def answer(self, task_id: str, answer: str, by: Actor = None, *, comment: str | None = None) -> None:
         options = {"comment": text} if (text := checked_comment(comment)) else {}
         self._act("answer", task_id, by, {"answer": answer if type(answer) is str else None} | options)
+
+    def emit(self, name: str, payload: Payload | None = None, *, to: str) -> Ack:
+        event = event_message(name, payload, to, self.settings.principal, self.settings)
+        self._service.check_knows(EVENTS, "events")
+        body = {"to": event.queue, "name": event.title, "payload": json.loads(event.payload)}
+        answer = self._service.call("POST", "/events", body, repeatable=True)
+        return Ack(STORED, answer["task"], answer["duplicate"])
 
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         options: dict[str, Any] = {"chain": True} if chain else {}

@@ -90,6 +90,11 @@ class RemoteService:
         """The same for cleanups, and the beginning of a `once`."""
         return self._speaks(STEP_FACTS)
 
+    def check_knows(self, protocol: int, feature: str) -> None:
+        """Raise Misconfigured if the service is older than the protocol that has brought a feature."""
+        if not self._speaks(protocol):
+            raise Misconfigured(f"The service is too old for {feature}. Upgrade the service.")
+
     def _speaks(self, protocol: int) -> bool:
         if self.protocol < protocol:
             self.protocol = self.call("GET", "/token").get("protocol", 1)

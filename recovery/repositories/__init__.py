@@ -32,6 +32,7 @@ from recovery.repositories.tasks.retries import RetryRepository
 from recovery.repositories.tasks.retry_plans import RetryPlanRepository
 from recovery.repositories.unit import Unit
 from recovery.repositories.workers import WorkerRepository
+from recovery.repositories.workflows.events import EventRepository
 from recovery.repositories.workflows.notices import NoticeRepository
 from recovery.repositories.workflows.questions import QuestionRepository
 from recovery.repositories.workflows.steps import StepRepository
@@ -43,6 +44,7 @@ __all__ = [
     "ContinuationRepository",
     "EffectRepository",
     "EndingRepository",
+    "EventRepository",
     "ExchangeRepository",
     "InboxRepository",
     "JournalEntryRepository",

@@ -25,6 +25,7 @@ from recovery.repositories.tasks.endings import AttemptEnd, EndingRepository, Fi
 from recovery.repositories.tasks.leases import UNKNOWN_TASK, resume_refusal_reason
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.unit import Unit
+from recovery.repositories.workflows.event_waits import awaited_in
 from recovery.repositories.workflows.steps import StepRepository
 from recovery.repositories.workflows.suspensions import SuspensionRepository
 
@@ -152,9 +153,9 @@ class ExchangeRepository(Repository):
     ) -> dict[str, IdentifiedTaskRow]:
         """Leave out the tasks whose end needs a key that another transaction keeps locked."""
         needs = {
-            row.task_id: keys_of([row, *update.then])
+            row.task_id: keys_of([row, *update.then]) | _awaited(row, update)
             for update in updates
-            if (row := rows.get(update.claim.task_id)) and (row.key or update.then)
+            if (row := rows.get(update.claim.task_id)) and (row.key or update.then or update.step)
             if update.action is not Action.RENEW and row.state in states.TASK_ACTIVE
         }
         if not (names := {name for keys in needs.values() for name in keys}):
@@ -204,3 +205,7 @@ class ExchangeRepository(Repository):
         return self.endings.after_release(
             row, update.reason or states.RELEASED, began=update.began, kind=kind, **common
         )
+
+
+def _awaited(row: TaskRow, update: Update) -> set[str]:
+    return set() if update.step is None else awaited_in(update.step.messages, row.queue)

@@ -144,6 +144,10 @@ def _end_reason(task: Task) -> str | None:
 def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntryRow]) -> str:
     if task.is_question:
         return states.ASKED
+    if task.awaited_events:
+        return states.BLOCKED
+    if task.is_event:
+        return states.DONE
     holds_calls = any(entry.kind == Kind.HOLDS_CALLS for entry in entries)
     if holds_calls or any(retried_task_id(call.message_id or "") for call in calls):
         return states.SUSPENDED
@@ -176,7 +180,7 @@ def _changes(
 ) -> Iterator[Transition]:
     claimed = states.RUNNING if subject == TASK else states.SENDING
     is_refused = row.state in (states.EXPIRED, states.HOP_LIMIT) or (row.state == states.FAILED and row.owner is None)
-    if row.ended_at == created_at and is_refused:
+    if row.ended_at == created_at and (is_refused or state == states.DONE):
         yield Transition(created_at, subject, NEW, row.state, None, 0, 0, reason)
         return
     yield Transition(created_at, subject, NEW, state, None, 0, 0, None)

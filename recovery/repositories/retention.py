@@ -109,6 +109,7 @@ class RetentionRepository(Repository):
             self.tables.checkpoints,
             self.tables.webhook_digests,
             self.tables.steps,
+            self.tables.event_waits,
             self.tables.logs,
             self.tables.costs,
             self.tables.notices,

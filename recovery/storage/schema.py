@@ -17,7 +17,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0019"
+VERSION: Final = "0020"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 WARNING: Final = "warning"
@@ -51,6 +51,7 @@ class Tables:
         self.checkpoints = _checkpoints(metadata, prefix)
         self.steps = _steps(metadata, prefix)
         self.task_keys = _task_keys(metadata, prefix)
+        self.event_waits = _event_waits(metadata, prefix)
         self.logs = _logs(metadata, prefix)
         self.costs = _costs(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
@@ -315,6 +316,22 @@ def _task_keys(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("queue", Key, nullable=False),
         sa.Column("key", Key, nullable=False),
         sa.Column("holder", sa.BigInteger),
+    )
+
+
+def _event_waits(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The waits for each event that has not come. `event_id` is the task id that the event will have.
+
+    It also has the wait's `task_id`: the purge of an earlier release leaves the row, and SQLite can give its number
+    again.
+    """
+    return sa.Table(
+        f"{prefix}task_event_waits",
+        metadata,
+        sa.Column("event_id", Key, primary_key=True),
+        sa.Column("task_id", Key, primary_key=True),
+        sa.Column("number", sa.BigInteger, nullable=False),
+        sa.Index(f"ix_{prefix}task_event_waits_number", "number"),
     )
 
 

@@ -18,8 +18,8 @@ from recovery.app import App
 from recovery.errors import NotFound
 from recovery.handlers import Handler
 from recovery.model import states
-from recovery.model.messages import Task
-from recovery.queue import Queue
+from recovery.model.messages import Payload, Task
+from recovery.queue import PrincipalMethods, Queue
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
 from recovery.storage.clock import ManualClock
@@ -78,17 +78,20 @@ def run_request(
     *,
     answers: Mapping[str, str] | Callable[[Task], str | None] | None = None,
     stubs: Mapping[str, Handler] | None = None,
+    events: Mapping[str, Payload] | None = None,
 ) -> Task:
     """Run a task with its calls until it has ended, or waits for something that does not come. Return it as it is then.
 
     `answers` has the answer of each person by name, or is a function of the question that returns the answer or None.
     `stubs` has handlers by queue, which are added to those of the App or replace them, for this run only.
-    A `ManualClock` is moved over sleeps, delays and backoffs.
+    `events` has payloads by name: each is emitted when a task waits for it, from the sender that the task names.
+    A `ManualClock` is moved over sleeps, delays and backoffs. With `events`, even if that is empty, it is also moved to
+    the end of a wait whose event is not among them.
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
     worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
-    worker.execution_state.task_id = task_id
+    worker.execution_state.task_id, worker.execution_state.events = task_id, events
     worker.execution_state.answer_to = (
         answers if callable(answers) else lambda question: (answers or {}).get(question.queue)
     )
@@ -145,14 +148,15 @@ class _ImpatientState(WorkerState):
 
 
 class _RequestState(_ImpatientState):
-    """Whenever nothing is claimable, it answers questions or moves the clock."""
+    """Whenever nothing is claimable, it answers questions, emits events or moves the clock."""
 
     task_id: str
     answer_to: Callable[[Task], str | None]
+    events: Mapping[str, Payload] | None
 
     def has_open(self) -> bool:
         is_open = self.queue.explain(self.task_id).task.state in states.TASK_OPEN
-        goes_on = is_open and (self._answer() or self._advance())
+        goes_on = is_open and (self._answer() or self._emit() or self._advance())
         if goes_on:
             self.run.announce_work()
         return goes_on
@@ -164,11 +168,25 @@ class _RequestState(_ImpatientState):
                 return True
         return False
 
+    def _emit(self) -> bool:
+        for wait in self._open_waits():
+            for name, payload in (self.events or {}).items():
+                if name in wait.awaited_events:
+                    sender = PrincipalMethods(self.queue, wait.payload["sender"], operates=False)
+                    if not sender.emit(name, payload, to=wait.queue).duplicate:
+                        return True
+        return False
+
+    def _open_waits(self) -> list[Task]:
+        tasks = [] if self.events is None else sent(self.queue)
+        return [task for task in tasks if task.awaited_events and task.state == states.BLOCKED]
+
     def _advance(self) -> bool:
         if self._clock is None:
             return False
         pending = (task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues)
         waits = [task.available_at - self._clock.now for task in pending if task.available_at > self._clock.now]
+        waits += [task.deadline - self._clock.now for task in self._open_waits() if task.deadline > self._clock.now]
         self._clock.advance(min(waits, default=0.0))
         return bool(waits)
 

@@ -61,6 +61,7 @@ RESTORE_CODE: Final = (
 )
 OWN_LOCK: Final = "a step waits for a lock, and its own handler has a transaction open"
 CLOSE_IT: Final = "Commit before each step, and inside the function of once. Keep no transaction open in app.around."
+SUBJECTS: Final[dict[str, str]] = {StepKind.CALL: "Call to", StepKind.ASK: "Question to", StepKind.WAIT: "Wait for"}
 SHORT_OF_TIME_SHARE: Final = 0.01
 """A step that asks for as much time as its request was sent with is always a little short of it."""
 
@@ -367,7 +368,7 @@ def value_of(item: StepItem) -> Any:
     value = json.loads(item.value or "")
     if item.task_id is None or item.state == states.DONE:
         return value
-    subject = f"{'Question' if item.kind == StepKind.ASK else 'Call'} to {item.target!r}"
+    subject = f"{SUBJECTS[item.kind]} {item.target!r}"
     raise CallFailed(item.task_id, item.state or "", value, step=item.step, subject=subject)
 
 

@@ -83,7 +83,7 @@ class _Naming:
     _name: str | None = None
 
     def named(self, name: str) -> Self:
-        """Return the five steps under a name: `task.named(f"pay {person}").call("pay", payload)`.
+        """Return the steps under a name: `task.named(f"pay {person}").call("pay", payload)`.
 
         A named step is found by its name, wherever it stands. So a handler that names its steps can add and remove
         them while requests are open, and loop over a list that changes. A name has 1 to 128 bytes, and serves for one
@@ -173,6 +173,23 @@ class Steps(_Naming):
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return _answer_of(self._take(wanted), with_comment=with_comment)
 
+    @overload
+    def wait_for(self, name: str, *, sender: str, expires_in: Duration | None = None) -> dict[str, Any]: ...
+
+    @overload
+    def wait_for(
+        self, name: list[str] | tuple[str, ...], *, sender: str, expires_in: Duration | None = None
+    ) -> tuple[str, dict[str, Any]]: ...
+
+    def wait_for(self, name: str | Sequence[str], *, sender: str, expires_in: Duration | None = None) -> Any:
+        """Wait until `sender` emits the event `name` to this task's queue, and return the event's payload.
+
+        An event that came earlier counts too. With a list of up to 32 names, return a pair: the name of the first one
+        that came, and its payload. Raises CallFailed if none has come after `expires_in` seconds.
+        """
+        wanted = partial(wanted_steps.wait_for, self._name, name, sender, expires_in, self._run.replay.settings)
+        return _event_of(self._take(wanted), with_name=not isinstance(name, str))
+
     def sleep(self, seconds: Duration) -> None:
         """Go on after so many seconds, without holding a slot."""
         self._take(partial(wanted_steps.sleep, self._name, seconds))
@@ -255,6 +272,23 @@ class AsyncSteps(_Naming):
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return self._begin(wanted, partial(_answer_of, with_comment=with_comment))
 
+    @overload
+    def wait_for(
+        self, name: str, *, sender: str, expires_in: Duration | None = None
+    ) -> Coroutine[Any, Any, dict[str, Any]]: ...
+
+    @overload
+    def wait_for(
+        self, name: list[str] | tuple[str, ...], *, sender: str, expires_in: Duration | None = None
+    ) -> Coroutine[Any, Any, tuple[str, dict[str, Any]]]: ...
+
+    def wait_for(
+        self, name: str | Sequence[str], *, sender: str, expires_in: Duration | None = None
+    ) -> Coroutine[Any, Any, Any]:
+        """See `Steps.wait_for`."""
+        wanted = partial(wanted_steps.wait_for, self._name, name, sender, expires_in, self._run.replay.settings)
+        return self._begin(wanted, partial(_event_of, with_name=not isinstance(name, str)))
+
     def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
         """See `Steps.sleep`."""
         return self._begin(partial(wanted_steps.sleep, self._name, seconds), lambda _: None)
@@ -323,6 +357,11 @@ class AsyncSteps(_Naming):
 def _answer_of(items: list[StepItem], *, with_comment: bool) -> str | tuple[str, str | None]:
     answer = str(value_of(items[0]))
     return (answer, items[0].comment) if with_comment else answer
+
+
+def _event_of(items: list[StepItem], *, with_name: bool) -> Any:
+    event = value_of(items[0])
+    return (event["name"], event["payload"]) if with_name else event["payload"]
 
 
 async def _result_of(future: Future[R]) -> R:

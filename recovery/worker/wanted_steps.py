@@ -15,6 +15,7 @@ from recovery.model.inputs.messages import listed_message
 from recovery.model.messages import Message, function_of
 from recovery.model.validation import TIME_MAX, checked_text
 from recovery.model.workflows import new_steps
+from recovery.model.workflows.events import wait_content, wait_payload
 from recovery.model.workflows.steps import NewStep, StepKind, content_of
 from recovery.model.workflows.stored_steps import WantedStep
 from recovery.storage.settings import Settings
@@ -46,6 +47,21 @@ def ask(
         [person],
         lambda: _contents([message], settings),
         lambda task_id, number: new_steps.ask_step(task_id, number, message, settings),
+    )
+
+
+def wait_for(
+    name: str | None, events: str | Sequence[str], sender: str, expires_in: Duration | None, settings: Settings
+) -> WantedStep:
+    """Return the step that waits for an event."""
+    payload = wait_payload(events, sender)
+    content = wait_content(payload)
+    return WantedStep(
+        StepKind.WAIT,
+        _checked_name(name),
+        [content.partition(":")[2]],
+        lambda: [content],
+        lambda task_id, number: new_steps.wait_step(task_id, number, payload, expires_in, settings),
     )
 
 

@@ -1,4 +1,4 @@
-"""`recovery call`, `ask`, `sleep` and `once`: the steps of a program, which its worker takes for it.
+"""`recovery call`, `ask`, `wait-for`, `sleep` and `once`: the steps of a program, which its worker takes for it.
 
 A script starts these again on every replay, so this file also runs by itself, with only the standard library. It talks
 to the worker through files in the folder `steps` of the run, which a later worker can read too:
@@ -26,6 +26,7 @@ from typing import Any, Final, NoReturn
 DESCRIPTIONS: Final = {
     "call": "Send a task, wait for it, and print its result. Exits with 65 if it is not done.",
     "ask": "Ask a person, wait, and print the answer. Exits with 65 if the question expires or is cancelled.",
+    "wait-for": "Wait for an event, and print its payload. Exits with 65 if none comes in time.",
     "sleep": "Wait without holding a worker.",
     "once": "Run a command, and store what it prints. A replay prints that instead of running it again.",
 }
@@ -71,13 +72,16 @@ def make_parser(verb: str) -> Parser:
         add("to", metavar="PERSON", help="Who may answer.")
         add("question", metavar="QUESTION", help="What the person reads.")
         add("choices", metavar="CHOICE", nargs="*", default=[], help="The possible answers. By default, any text.")
+    elif verb == "wait-for":
+        add("events", metavar="EVENT", nargs="+", help="With several, it prints the name and payload of the first.")
+        add("--sender", metavar="NAME", required=True, help="Whose event counts.")
     elif verb == "sleep":
         add("span", metavar="TIME", help="Seconds, or a time such as 5m, 2h or 1d.")
     else:
         parser.usage = "recovery once [--name NAME] -- COMMAND [ARGUMENT ...]"
         add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
     add("--name", metavar="NAME", help="Find the step by this name, wherever it stands in the script.")
-    if verb in ("call", "ask"):
+    if verb in ("call", "ask", "wait-for"):
         add("--expires", metavar="TIME", help="Give up after a time such as 30m or 2d.")
         add("--json", action="store_true", help="Print the task's id, state, result, reason and any comment as JSON.")
     return parser

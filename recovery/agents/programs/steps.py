@@ -1,4 +1,4 @@
-"""The worker's side of `recovery call`, `ask`, `sleep` and `once`. `step_commands` describes the files.
+"""The worker's side of `recovery call`, `ask`, `wait-for`, `sleep` and `once`. `step_commands` describes the files.
 
 A worker that takes a run over answers all its requests again from the first, and so reaches the same step.
 """
@@ -123,6 +123,10 @@ class ProgramSteps:
         if request["verb"] == "ask":
             question = (request["to"], request["question"], request["choices"], expires_in)
             wanted = partial(wanted_steps.ask, name, *question, self._settings)
+        elif request["verb"] == "wait-for":
+            wanted = partial(
+                wanted_steps.wait_for, name, request["events"], request["sender"], expires_in, self._settings
+            )
         else:
             options = {
                 key: request[key] for key in ("max_attempts", "priority", "title") if request.get(key) is not None
@@ -136,12 +140,12 @@ class ProgramSteps:
                 return {}
             wanted = partial(wanted_steps.call, name, messages, self._settings, is_single=not request.get("is_each"))
         step = yield from _looked_up(name, wanted)
-        return self._printed(step.items, as_json=request["json"])
+        return self._printed(step.items, as_json=request["json"], is_one_event=len(request.get("events", ())) == 1)
 
-    def _printed(self, items: Sequence[StepItem], *, as_json: bool) -> Reply:
+    def _printed(self, items: Sequence[StepItem], *, as_json: bool, is_one_event: bool) -> Reply:
         reply: Reply = {}
         try:
-            lines = [result_as_text(value_of(item)) for item in items]
+            lines = [result_as_text(value["payload"] if is_one_event else value) for value in map(value_of, items)]
         except CallFailed as error:
             self.failed_call, lines = error, []
             reply = {"code": FAILED_FOR_GOOD, "errors": f"Error: {error}\n"}

@@ -98,7 +98,7 @@ class Printer:
 def say_what_it_waits_for(story: Explanation, printer: Printer) -> None:
     """Print why a task does not run, and how to follow its first open call."""
     printer.remark(f"Waiting: {for_this_database(story.next)}")
-    calls = [step.task_id for step in story.steps if step.state in TASK_OPEN and step.kind != StepKind.ASK]
+    calls = [step.task_id for step in story.steps if step.state in TASK_OPEN and step.kind == StepKind.CALL]
     if calls and calls[0]:
         printer.remark(f"For the call's output: {suggested('logs', calls[0][:ID_CHARACTERS], follow=True)}")
 

@@ -1,4 +1,4 @@
-"""`recovery call`, `ask`, `sleep` and `once`, for a program that does not use the quicker command in its PATH."""
+"""The commands that take a step, for a program that does not use the quicker command in its PATH."""
 
 from __future__ import annotations
 

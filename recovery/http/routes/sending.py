@@ -1,4 +1,4 @@
-"""Send messages."""
+"""Send messages, and emit events."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from recovery.http.context import Context
 from recovery.http.fields import (
+    Field,
     WholeBody,
 )
 from recovery.http.inputs import (
@@ -17,6 +18,7 @@ from recovery.http.inputs import (
 )
 from recovery.http.problems import Answer, Problem
 from recovery.http.requests import (
+    checked_target,
     claim_of,
     envelope_of,
 )
@@ -84,3 +86,21 @@ async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref(
     answers = [{"task": ack.task_id, "duplicate": ack.duplicate} for ack in acks]
     status = 200 if all(ack.duplicate for ack in acks) else 202
     return Answer(answers if isinstance(body, list) else answers[0], status)
+
+
+def _read_queue(value: object, _: str, context: Context) -> object:
+    checked_target({"to": value}, context.access, frozenset())
+    return value
+
+
+@routes.add("POST", "/events", {202: ("It is stored.", STORED), 200: ("It was stored before.", STORED)}, is_strict=True)
+async def emit(
+    context: Context,
+    to: Annotated[str, Field(KEY, _read_queue).described("The queue whose tasks may wait for it.")],
+    name: Annotated[str, Field(KEY).described("The name that they wait for.")],
+    payload: Annotated[Any, Field(PAYLOAD)] = None,
+) -> Response:
+    """Emit an event, and wake the tasks that wait for it."""
+    await context.service.use_rate(context.access)
+    ack = await context.service.call(context.queue.emit, name, payload, to=to)
+    return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)

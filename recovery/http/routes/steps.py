@@ -56,6 +56,7 @@ from recovery.model.validation import (
 )
 from recovery.model.workflows import new_steps
 from recovery.model.workflows.approvals import Decision, Guard
+from recovery.model.workflows.events import wait_payload
 from recovery.model.workflows.steps import FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
 
 routes: Final = Routes()
@@ -89,15 +90,23 @@ def _read_calls(value: object, name: str, context: Context) -> list[Message]:
 # A step that waits has the fields of HEAD and IDENTITY, and either those of its kind or KEPT.
 HEAD: Final[Fields] = {"number": NEXT_STEP.required(), "kind": Field({"enum": list(map(str, StepKind))}).required()}
 PERSON: Final = Field(KEY, lambda value, _, context: _check_right("ask", value, context.access))
+EXPIRES_IN: Final = Field(OPTIONS["expires_in"]).described(
+    "For `ask` and `wait_for`. By default, until the task's deadline."
+)
 FIELDS_BY_KIND: Final[dict[str, Fields]] = {
     StepKind.CALL: {"messages": Field(list_of(FOLLOWING.schema), _read_calls).described("For `call`.")},
     StepKind.ASK: {
         "to": PERSON.described("For `ask`: the person."),
         "question": Field(STRING),
         "choices": Field(list_of(KEY)),
-        "expires_in": Field(OPTIONS["expires_in"]).described("For `ask`. By default, until the task's deadline."),
+        "expires_in": EXPIRES_IN,
     },
     StepKind.SLEEP: {"seconds": Field(NUMBER).described("For `sleep`.")},
+    StepKind.WAIT: {
+        "events": Field(list_of(KEY)).described("For `wait_for`: the names of the events."),
+        "sender": Field(KEY).described("For `wait_for`: whose events count."),
+        "expires_in": EXPIRES_IN,
+    },
 }
 IDENTITY: Final[Fields] = {"step_name": STEP_NAME, "arguments": ARGUMENTS, "is_cleanup": IS_CLEANUP}
 KEPT: Final = checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=-1)).described(
@@ -124,7 +133,7 @@ def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewSte
     """A kept call that is not done is sent again, so the token needs the same right as for a new one."""
     with suppress(Fenced):  # The exchange answers that for this update alone.
         for call in context.queue.runtime.steps(claim, values["kept"]):
-            if call.state not in (None, DONE):
+            if call.state not in (None, DONE) and call.kind != StepKind.WAIT:
                 _check_right(call.kind, call.target, context.access)
     seconds = checked_seconds(values.get("seconds", 0), "seconds", 0.0, TIME_MAX)
     return NewStep(values["number"], StepKind(values["kind"]), seconds=seconds, kept=values["kept"])
@@ -134,6 +143,9 @@ def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep
     number, settings = values["number"], context.queue.settings
     if values["kind"] == StepKind.SLEEP:
         return new_steps.sleep_step(number, values.get("seconds"))
+    if values["kind"] == StepKind.WAIT:
+        payload = wait_payload(values.get("events", []), values.get("sender", ""))
+        return new_steps.wait_step(claim.task_id, number, payload, values.get("expires_in"), settings)
     if values["kind"] == StepKind.ASK:
         person = checked_text(values.get("to"), "to")
         question = new_steps.question_message(

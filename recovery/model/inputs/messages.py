@@ -108,7 +108,12 @@ def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> 
 
 def own_message(to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
     """Check and encode a message from the principal of the queue."""
-    if settings.principal is None:
+    return message_from(settings.principal, to, payload, settings, **fields)
+
+
+def message_from(sender: str | None, to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
+    """Check and encode a message from a sender whom the caller trusts."""
+    if sender is None:
         raise Misconfigured("Nobody is named as the sender. Pass principal=... to Queue.open or to Settings.")
     if callable(to):
         raise InvalidEnvelope("to is a function. Send its message: queue.send(function.message(...))", field="to")
@@ -120,7 +125,7 @@ def own_message(to: str, payload: Payload | None, settings: Limits, **fields: An
     plain: Any = payload
     if type(payload) is not dict and is_model(payload):
         plain = without_models(payload, "payload", is_payload=True)
-    return _encoded(Envelope(sender=settings.principal, payload=plain, queue=queue, **fields), settings)
+    return _encoded(Envelope(sender=sender, payload=plain, queue=queue, **fields), settings)
 
 
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:

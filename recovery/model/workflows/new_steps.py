@@ -9,9 +9,10 @@ from typing import Any, Final
 from recovery.errors import InvalidEnvelope
 from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import task_id as make_task_id
+from recovery.model.fields import as_title
 from recovery.model.inputs.limits import Limits
 from recovery.model.inputs.messages import NewMessage, check_no_budget, listed_message
-from recovery.model.messages import QUESTION_ATTEMPTS, SENDER, Message
+from recovery.model.messages import AWAITED_KEY, DEFAULT_QUEUE, QUESTION_ATTEMPTS, SENDER, Message
 from recovery.model.validation import BATCH_MAX, TIME_MAX, checked_delay, checked_names, checked_text, encoded_json
 from recovery.model.workflows.arguments import as_json
 from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind
@@ -74,6 +75,15 @@ def question_message(person: object, question: object, choices: object, expires_
         raise InvalidEnvelope("question must be a text that is not empty.", field="question")
     names = [] if choices in (None, [], ()) else list(checked_names(choices, "choices"))
     return Message(checked_text(person, "person"), {"question": question, "choices": names}, expires_in=expires_in)
+
+
+def wait_step(
+    task_id: str, number: int, payload: dict[str, Any], expires_in: Duration | None, limits: Limits
+) -> NewStep:
+    """Return the step in which a task waits for an event. The wait gets the task's queue when it is stored."""
+    title = as_title(f"wait for {' or '.join(payload[AWAITED_KEY])}")
+    message = Message(DEFAULT_QUEUE, payload, expires_in=expires_in, title=title)
+    return NewStep(number, StepKind.WAIT, [question_at(f"{task_id}:{number}:0", message, limits)])
 
 
 def once_step(number: int, name: object, value: Any, settings: Limits) -> NewStep:

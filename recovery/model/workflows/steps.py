@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -10,6 +11,7 @@ from typing import Final
 from recovery.model.encoding.canonical import content_hash
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.workflows.arguments import HASH_CHARACTERS
+from recovery.model.workflows.events import wait_content
 
 CALL_PREFIX: Final = "recovery:call:"
 """The message id of a call or question goes on with TASK:STEP:ITEM."""
@@ -25,6 +27,7 @@ class StepKind(StrEnum):
     ASK = "ask"
     ONCE = "once"
     SLEEP = "sleep"
+    WAIT = "wait_for"
 
 
 class Note(StrEnum):
@@ -92,9 +95,9 @@ class StepNote:
 class NewStep:
     """A step that was checked and encoded.
 
-    A call or question has `messages`, a sleep has `seconds`, and `once` has a `function` and a `value` in canonical
-    JSON. A step with `kept` is the kept step of that number, which takes the next place. A step `is_cleanup` if
-    the handler is handling an exception.
+    A call, question or wait for an event has `messages`, a sleep has `seconds`, and `once` has a `function` and a
+    `value` in canonical JSON. A step with `kept` is the kept step of that number, which takes the next place. A step
+    `is_cleanup` if the handler is handling an exception.
     """
 
     number: int
@@ -110,6 +113,8 @@ class NewStep:
 
     def contents(self) -> list[str]:
         """Return what each item must have in common with the stored one."""
+        if self.kind is StepKind.WAIT:
+            return [wait_content(json.loads(message.payload)) for message in self.messages]
         return [content_of(message) for message in self.messages] or [self.function]
 
     def repeats(self, stored: Sequence[StepItem]) -> bool:
@@ -145,7 +150,7 @@ class StepItem:
 
     @property
     def target(self) -> str:
-        """The queue that was called, the person who was asked, or the name of the function."""
+        """The queue that was called, the person who was asked, or the name of the function or the event."""
         return self.content if self.task_id is None else self.content.partition(":")[2]
 
 

@@ -16,14 +16,17 @@ from recovery.model.inputs.claims import Finish, checked_checkpoint, checked_fin
 from recovery.model.inputs.messages import following_messages
 from recovery.model.messages import (
     DEFAULT_QUEUES,
+    Ack,
     Actor,
     AuthContext,
     Claim,
     Message,
+    Payload,
     Retried,
     Task,
     Verdict,
 )
+from recovery.model.workflows.events import event_message
 from recovery.repositories.arguments import checked_page, limited, task_filter
 from recovery.repositories.public import PublicRepository
 from recovery.repositories.tasks.cancellations import CancellationRepository, cancel_calls
@@ -34,6 +37,7 @@ from recovery.repositories.tasks.lists import ListRepository
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.retries import RetryRepository
 from recovery.repositories.unit import Unit
+from recovery.repositories.workflows.events import EventRepository
 from recovery.repositories.workflows.questions import QuestionRepository
 
 
@@ -127,6 +131,16 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         or comes too late, and NotFound. A `comment` of up to 4,000 characters is stored beside the answer.
         """
         self._units.write(lambda unit: QuestionRepository(unit).answer(task_id, answer, by, comment))
+
+    def emit(self, name: str, payload: Payload | None = None, *, to: str) -> Ack:
+        """Store an event from the `principal` of the settings, and wake the tasks of the queue `to` that wait for it.
+
+        The event is kept for the retention, so a task that waits for it later gets it at once. The same event again
+        changes nothing, and returns `duplicate=True`. Raises PayloadCollision if this sender has emitted this name to
+        this queue with another payload, InvalidEnvelope, or Misconfigured if there is no principal.
+        """
+        event = event_message(name, payload, to, self.settings.principal, self.settings)
+        return self._units.write(lambda unit: EventRepository(unit).emit(event), repeatable=True)
 
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.

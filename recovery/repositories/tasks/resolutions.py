@@ -68,7 +68,7 @@ class ResolutionRepository(Repository):
             raise WrongState(f"A call or question is closed with its request: {suggested('resolve', prefix)}")
         if call.max_attempts == QUESTION_ATTEMPTS:
             command = suggested("retry", prefix)
-            raise WrongState(f"A question gets its result only by an answer. To ask again: {command}")
+            raise WrongState(f"Only an answer ends a question, and only an event ends a wait. To try again: {command}")
         latest = call
         while (retry := self.lookups.stored(retry_id(latest.sender, latest.task_id))) is not None:
             latest = retry

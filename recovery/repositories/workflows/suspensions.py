@@ -1,4 +1,4 @@
-"""The steps that wait: a call, a question or a sleep ends the run of its task."""
+"""The steps that wait: a call, a question, a sleep or a wait for an event ends the run of its task."""
 
 from __future__ import annotations
 
@@ -53,6 +53,8 @@ class SuspensionRepository(Repository):
         inbox = MessageRepository(self.unit)
         self._check_limits(caller, step, inbox.room_in_chain(caller.root or caller.number))
         step = self._with_final_ids(caller, step)
+        if step.kind is StepKind.WAIT:  # Only the events of its own queue are for a task.
+            step = replace(step, messages=[replace(wait, queue=row.queue) for wait in step.messages])
         self.steps.add(row, step)
         inbox.receive([replace(make_child(message, caller), caller=caller) for message in step.messages])
         return self._wait_for_calls(row, step)

@@ -1,0 +1,47 @@
+"""`recovery emit`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from recovery import PayloadCollision, Queue, Unauthorized
+from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, opened
+from recovery.cli.output.terminal import print_error
+from recovery.model.encoding.display import printable
+from recovery.model.encoding.parsing import parsed_json
+from recovery.model.validation import checked_text
+from recovery.storage.settings import is_service
+
+
+def emit(
+    *,
+    name: Annotated[str, typer.Argument(metavar="EVENT", hidden=True)],
+    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue whose tasks may wait for it.")],
+    principal: Annotated[
+        str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")
+    ] = None,
+    payload: Annotated[str, typer.Option(metavar="JSON", help="The object that the waiting tasks get.")] = "{}",
+    url: UrlOrService,
+    table_prefix: TablePrefix = "",
+    as_json: AsJson = False,
+) -> None:
+    """Emit the event EVENT, and wake the tasks that wait for it.
+
+    The event is kept, so a task that waits for it later gets it at once. Emitting it again changes nothing.
+    """
+    if principal is None and not is_service(url):
+        raise typer.BadParameter("Name the sender with --as.")
+    content = parsed_json(payload, "--payload")
+    sender = {} if principal is None else {"principal": checked_text(principal, "--as")}
+    with opened(Queue, url, table_prefix, **sender) as queue:
+        try:
+            ack = queue.emit(name, content, to=to)
+        except (PayloadCollision, Unauthorized) as refusal:
+            print_error(str(refusal))
+            raise typer.Exit(1) from None
+    line = f"{'duplicate' if ack.duplicate else 'emitted'}  {name!r} to {to!r}  task {ack.task_id[:ID_CHARACTERS]}"
+    print(json.dumps(asdict(ack)) if as_json else printable(line))

@@ -1,0 +1,60 @@
+"""Events, and the waits for them (section 18 of the contract).
+
+An event is a message that is done on receipt. A wait is a call that nobody claims, and that an event ends.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.encoding import canonical
+from recovery.model.inputs.limits import Limits
+from recovery.model.inputs.messages import NewMessage, message_from
+from recovery.model.messages import AWAITED_KEY, EVENT_PREFIX, QUESTION_ATTEMPTS, Payload
+from recovery.model.validation import checked_names, checked_text
+
+
+def event_message(name: str, payload: Payload | None, to: str, sender: str | None, settings: Limits) -> NewMessage:
+    """Check and encode an event. Raises InvalidEnvelope, or Misconfigured without a sender."""
+    name = checked_text(name, "name")
+    event = message_from(sender, to, {} if payload is None else payload, settings, message_id="event", reply_to=None)
+    message_id = _message_id(event.queue, name)
+    ids: dict[str, Any] = {"message_id": message_id, "task_id": canonical.task_id(event.sender, message_id)}
+    return replace(event, **ids, title=name, result="null")
+
+
+def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
+    """Return the payload of a wait for one name, or for the first of several. Raises InvalidEnvelope."""
+    if not isinstance(names, str | list | tuple):
+        raise InvalidEnvelope("name must be a text, or a list of texts.", field="name")
+    listed = checked_names([names] if isinstance(names, str) else names, "name")
+    return {AWAITED_KEY: list(listed), "sender": checked_text(sender, "sender")}
+
+
+def wait_content(payload: dict[str, Any]) -> str:
+    """Return what a later run must repeat of a wait. It ends with the step's target, as the content of a call does."""
+    first, *others = payload[AWAITED_KEY]
+    target = f"{first} or {len(others)} more" if others else first
+    return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
+
+
+def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
+    """Return the task ids of the events that a message waits for in its queue, or none if it is no wait."""
+    if message.max_attempts != QUESTION_ATTEMPTS:
+        return []
+    payload = json.loads(message.payload)
+    ids = (_message_id(queue or message.queue, name) for name in payload.get(AWAITED_KEY, ()))
+    return [canonical.task_id(payload["sender"], message_id) for message_id in ids]
+
+
+def arrival(name: str, payload: str) -> str:
+    """Return the result of a wait, as canonical JSON. `payload` is that already."""
+    return f'{{"name":{canonical.canonical_json(name)},"payload":{payload}}}'
+
+
+def _message_id(queue: str, name: str) -> str:
+    return EVENT_PREFIX + canonical.content_hash(canonical.canonical_json([queue, name]))

@@ -1,0 +1,72 @@
+"""The waits for events that have not come.
+
+A new wait and a new event both lock the event's name first, as a key. So the second of them sees the first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import cache
+from typing import Any
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.model.inputs.messages import NewMessage
+from recovery.model.workflows.events import arrival, awaited_ids
+from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.keys import SEPARATOR, KeyRepository, Start
+from recovery.repositories.rows import NumberedRow
+
+
+class EventRow(NumberedRow):
+    """A stored event. Its name is the `title`."""
+
+    title: str
+    payload: str
+
+
+def lock_names(event_ids: Iterable[str]) -> set[str]:
+    """Return the keys that lock these events. No queue has an empty name, so no task has such a key."""
+    return {SEPARATOR + event_id for event_id in event_ids}
+
+
+class EventWaitRepository(Repository):
+    """Lists waits under their events."""
+
+    def lock(self, event_ids: Iterable[str]) -> None:
+        """Lock the names of events until the transaction ends."""
+        keys = KeyRepository(self.unit)
+        keys.forget_free(keys.lock(lock_names(event_ids)))
+
+    def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> Start:
+        """Return how a new wait starts: done with the first of its events that has come, or else blocked."""
+        self.lock(event_ids)
+        stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
+        if events := self.fetch(EventRow, stored, **among_parameter("task_ids", event_ids)):
+            first = min(events, key=lambda event: event.number)
+            return Start(states.DONE, result=arrival(first.title, first.payload))
+        row = {"task_id": wait.task_id, "number": number}
+        # A wait with this id may have left its rows, if an earlier release has purged it.
+        insert = self.backend.insert_new(self.tables.event_waits, "event_id", "task_id")
+        self.execute(insert.values([row | {"event_id": event_id} for event_id in event_ids]))
+        return Start(states.BLOCKED)
+
+    def take(self, event_id: str) -> Sequence[str]:
+        """Return the task ids of the waits for a locked event, and forget them. Some may have ended."""
+        return self.execute(_take(self.tables.event_waits), event=event_id).scalars().all()
+
+
+def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
+    """Return the keys that these messages will lock, if they become waits in a queue."""
+    return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
+
+
+@cache
+def _events(inbox: sa.Table, *, is_one: bool) -> sa.Select[Any]:
+    return sa.select(*inbox.c["number", "title", "payload"]).where(is_among(inbox.c.task_id, "task_ids", is_one=is_one))
+
+
+@cache
+def _take(waits: sa.Table) -> sa.Executable:
+    return sa.delete(waits).where(waits.c.event_id == sa.bindparam("event")).returning(waits.c.task_id)

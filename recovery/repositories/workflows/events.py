@@ -1,0 +1,30 @@
+"""Store an event, and end the waits for it."""
+
+from __future__ import annotations
+
+from recovery.errors import PayloadCollision
+from recovery.model import states
+from recovery.model.inputs.messages import NewMessage
+from recovery.model.messages import Ack
+from recovery.model.workflows.events import arrival
+from recovery.repositories.base import Repository
+from recovery.repositories.inbox import MessageRepository
+from recovery.repositories.tasks.endings import EndingRepository
+from recovery.repositories.workflows.event_waits import EventWaitRepository
+
+
+class EventRepository(Repository):
+    """Emits events. The order of locks is the event's name, its waits, then their callers."""
+
+    def emit(self, event: NewMessage) -> Ack:
+        """Store a message from `event_message`. Raises PayloadCollision if the event has other content."""
+        name, waits = str(event.title), EventWaitRepository(self.unit)
+        waits.lock([event.task_id])
+        try:
+            (ack,) = MessageRepository(self.unit).receive([event])
+        except PayloadCollision:
+            raise PayloadCollision(name, "An event never changes. If it repeats, put a number into its name.") from None
+        endings, result = EndingRepository(self.unit), arrival(name, event.payload)
+        rows = endings.leases.lock(waits.take(event.task_id)).values()
+        endings.end(states.DONE, [(row, result) for row in rows if row.state == states.BLOCKED and not row.is_late()])
+        return ack
