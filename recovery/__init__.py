@@ -56,6 +56,7 @@ from recovery.model.messages import (
     WorkerStatus,
 )
 from recovery.model.overview import Concern, Overview
+from recovery.model.queue_limits import QueueLimit
 from recovery.model.schedules import Schedule, Skip
 from recovery.operations.doctor import Finding
 from recovery.operations.explain import Counts, Explanation
@@ -119,6 +120,7 @@ __all__ = [
     "Permanent",
     "Postponed",
     "Queue",
+    "QueueLimit",
     "QueueStatus",
     "ReadOnly",
     "Receipt",

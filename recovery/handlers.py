@@ -212,13 +212,18 @@ class Postponed(Exception):
     """Raise this if no task of the queue can be done now. The task is released, and the worker pauses the queue.
 
     The pause lasts for `seconds`, by default a minute. `began=False` says that the task's work has not begun.
+    With `everywhere=True`, no other worker starts a task of this queue either, for that time or at most an hour.
     """
 
     seconds: float | None = None
     began = True
+    everywhere = False
 
-    def __init__(self, *reason: object, seconds: Duration | None = None, began: bool = True) -> None:
+    def __init__(
+        self, *reason: object, seconds: Duration | None = None, began: bool = True, everywhere: bool = False
+    ) -> None:
         super().__init__(*reason)
+        self.everywhere = bool(everywhere)
         self.seconds, self.began = None if seconds is None else float(as_seconds(seconds)), began
 
 

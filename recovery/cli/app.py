@@ -54,6 +54,7 @@ GROUPS: Final = {
         "replay": ("actions:replay", "Deliver dead replies again."),
         "pause": ("status:pause", "Stop workers from claiming the tasks of a queue."),
         "unpause": ("status:unpause", "Let workers claim the tasks of a queue again."),
+        "limit": ("limit:LimitOptions", "Limit the rate of a queue, or how many of its tasks run."),
     },
     "Serve over HTTP": {
         "serve": ("service.serve:ServeOptions", "Run the HTTP API and the web page."),

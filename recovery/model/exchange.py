@@ -66,6 +66,8 @@ class Update:
     """Whether the handler has called `finish` itself. This only saves trying a short path, so no service is told."""
     max_attempts: int | None = None
     """With a renewal: that of the task function, for a task whose sender gave none."""
+    hold: float | None = None
+    """With a release: for how many seconds no worker may start a task of this queue."""
 
 
 @dataclass(slots=True)
@@ -129,6 +131,7 @@ class Exchanged:
 
     `is_isolated` says that the only claim must run alone. `must_drain` says that nothing was claimed, because such a
     task has waited too long for an idle worker. `numbers` has the row number of each claimed task, by its id.
+    `limited` has the demanded queues with limits: they may have more tasks than were claimed.
     """
 
     updated: tuple[Updated, ...]
@@ -137,3 +140,4 @@ class Exchanged:
     must_drain: bool = False
     numbers: Mapping[str, int] = field(default_factory=dict)
     unaffordable: tuple[Unaffordable, ...] = ()
+    limited: tuple[str, ...] = ()

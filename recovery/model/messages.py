@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final, Literal, Protocol
 from recovery.compat.fields import complete_fields, former_field
 from recovery.model.durations import Duration
 from recovery.model.encoding import canonical
+from recovery.model.queue_limits import QueueLimit
 
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
@@ -463,7 +464,10 @@ class WorkerPause:
 
 @dataclass(frozen=True, slots=True)
 class WorkerStatus:
-    """A worker of the last hour: when it was last seen, and the ids of the tasks that it has claimed."""
+    """A worker of the last hour: when it was last seen, and the ids of the tasks that it has claimed.
+
+    It `ignores_limits` if it, or its service, is of a release without the limits of queues.
+    """
 
     owner: str
     queues: tuple[str, ...]
@@ -471,6 +475,7 @@ class WorkerStatus:
     claims: tuple[str, ...]
     pauses: tuple[WorkerPause, ...] = ()
     is_alive: bool = True
+    ignores_limits: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -496,7 +501,8 @@ class QueueStatus:
     """The tasks of one queue. `oldest_at` is when the oldest waiting task became claimable.
 
     `waiting` includes tasks whose lease has expired, `later` those that can only be claimed later. `paused` says who
-    has paused the queue, and why. Tasks that are `suspended`, `asked` or `blocked` are in no other count.
+    has paused the queue, and why. Tasks that are `suspended`, `asked` or `blocked` are in no other count. `limit` is
+    set if the queue has limits, or is on hold.
     """
 
     queue: str
@@ -509,3 +515,4 @@ class QueueStatus:
     suspended: int = 0
     asked: int = 0
     blocked: int = 0
+    limit: QueueLimit | None = field(default=None, kw_only=True)

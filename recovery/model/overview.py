@@ -12,6 +12,7 @@ from recovery.model.messages import QueueStatus, WorkerStatus
 QUESTIONS: Final = "questions"
 QUEUE_PAUSED: Final = "queue_paused"
 WORKERS_PAUSED: Final = "workers_paused"
+LIMITS_IGNORED: Final = "limits_ignored"
 NO_WORKER: Final = "no_worker"
 REPLIES_DEAD: Final = "replies_dead"
 REPLIES_RETRYING: Final = "replies_retrying"
@@ -28,7 +29,7 @@ UNSETTLED: Final = "unsettled"
 STEPS_DIFFER: Final = "steps_differ"
 ONCE_LATE: Final = "once_late"
 KINDS: Final = (
-    QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER, *map(str, Declined), SCHEDULE_LEFT_BEHIND,
+    QUESTIONS, QUEUE_PAUSED, WORKERS_PAUSED, NO_WORKER, LIMITS_IGNORED, *map(str, Declined), SCHEDULE_LEFT_BEHIND,
     *states.TASK_BAD_ENDS, states.RETRYING, UNSETTLED, STEPS_DIFFER, ONCE_LATE,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
     NOTICES_DEAD, NOTICES_RETRYING, NOTICES_STALLED,

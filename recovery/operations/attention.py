@@ -75,6 +75,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     concerns = (
         *survey.questions(queues),
         *_blocked(queues, workers),
+        *_ignored_limits(queues, workers),
         *survey.declined(queues),
         *survey.failures(None),
         *survey.steps(),
@@ -124,6 +125,15 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> 
         if status.waiting and (why := obstacle(status, workers)):
             sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
             yield Concern(why.kind, status.waiting, sentence, why.command, status.queue)
+
+
+def _ignored_limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+    for status in queues:
+        owners = [worker.owner for worker in workers if worker.ignores_limits and status.queue in worker.queues]
+        if status.limit is not None and owners:
+            who = f"The worker {owners[0]!r}" + (f" and {len(owners) - 1} more ignore" if owners[1:] else " ignores")
+            sentence = f"{who} the limits of {status.queue!r}. Upgrade every worker and service of an earlier release"
+            yield Concern(kinds.LIMITS_IGNORED, len(owners), sentence, suggested("limit", status.queue), status.queue)
 
 
 def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:

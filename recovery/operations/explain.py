@@ -38,7 +38,7 @@ from recovery.operations.step_status import (
     uncertain_calls,
     waiting_for,
 )
-from recovery.repositories import LookupRepository, ReplyRepository, Unit
+from recovery.repositories import LimitRepository, LookupRepository, ReplyRepository, Unit
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import (
     RESOLVE,
@@ -308,10 +308,10 @@ def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: f
     """Say why nobody will claim an open task, if the reason is its queue."""
     if task.state not in states.TASK_OPEN or task.deadline <= now or (task.lease_until or 0) > now:
         return None
-    why = obstacle_in(connection, settings, task.queue)
-    if why is None:
-        return None
-    return f"{_next_of_task(task, now)}; it waits in {task.queue!r}, but {why.reason}"
+    obstacle = obstacle_in(connection, settings, task.queue)
+    limit = LimitRepository(Unit(connection, settings)).of_queues([task.queue]).get(task.queue)
+    why = obstacle.reason if obstacle else limit and limit.reason()
+    return f"{_next_of_task(task, now)}; it waits in {task.queue!r}, but {why}" if why else None
 
 
 def _next_of_parked(task: Task, steps: Sequence[StepStatus], now: float) -> str | None:

@@ -14,7 +14,7 @@ from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.repositories import ListRepository, Unit, WorkerRepository
+from recovery.repositories import LimitRepository, ListRepository, Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import in_state, is_parked, is_running
@@ -52,6 +52,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
         of_all = of_all.where(tasks.c.max_attempts != QUESTION_ATTEMPTS)  # A person is not a queue.
         ended = {row[0]: row[1] for row in connection.execute(of_all)}
     paused = WorkerRepository(Unit(connection, settings)).pauses()
+    limits = LimitRepository(Unit(connection, settings)).all()
     return [
         QueueStatus(
             queue=name,
@@ -61,9 +62,10 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
             ended=ended.get(name, 0),
             oldest_at=row.oldest_at if row else None,
             paused=paused.get(name),
+            limit=limits.get(name),
             **parked.get(name, {}),
         )
-        for name, row in ((name, queues.get(name)) for name in sorted({*queues, *parked, *ended, *paused}))
+        for name, row in ((name, queues.get(name)) for name in sorted({*queues, *parked, *ended, *paused, *limits}))
     ]
 
 

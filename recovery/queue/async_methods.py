@@ -62,6 +62,7 @@ class AsyncMethods(Awaiting, FormerQuiet):
     resolve = awaited(Methods.resolve)
     pause = awaited(Methods.pause)
     unpause = awaited(Methods.unpause)
+    limit = awaited(Methods.limit)
     claim_reply = awaited(Methods.claim_reply)
     renew_reply = awaited(Methods.renew_reply)
     settle = awaited(Methods.settle)

@@ -31,6 +31,8 @@ STEP_FACTS: Final = 5
 """The first protocol that records cleanups, and the beginning of a `once`."""
 EVENTS: Final = 5
 """The first protocol with events."""
+QUEUE_LIMITS: Final = 5
+"""The first protocol with the limits of queues."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

@@ -30,6 +30,7 @@ from recovery.model.encoding import canonical
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.inputs.messages import STORED, NewMessage, checked_message, following_messages, own_message
+from recovery.model.inputs.queue_limits import checked_limits
 from recovery.model.logs import Log
 from recovery.model.messages import (
     DEFAULT_QUEUE,
@@ -68,7 +69,7 @@ from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
 from recovery.queue.queue import receive_each
 from recovery.queue.runtime import NOT_OFFERED
 from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
-from recovery.remote.protocol import EVENTS, from_json, in_path
+from recovery.remote.protocol import EVENTS, QUEUE_LIMITS, from_json, in_path
 from recovery.remote.runtime import RemoteRuntime
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.repositories.arguments import (
@@ -430,6 +431,12 @@ class RemoteQueue(HasSession, FormerQuiet):
     def queues(self, *, with_ended: bool = True) -> list[QueueStatus]:
         answer = self._service.call("GET", f"/queues?ended={str(with_ended).lower()}")
         return [from_json(QueueStatus, status) for status in answer]
+
+    def limit(self, queue: str, *, rate: str | None = None, running: int | None = None, fair: bool = False) -> None:
+        path = f"/limits/{in_path(checked_limits(queue, rate, running, fair))}"
+        self._service.check_knows(QUEUE_LIMITS, "limits")
+        limits = {name: value for name, value in {"rate": rate, "running": running, "fair": fair}.items() if value}
+        self._service.call("PUT", path, limits, repeatable=True)
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         names = checked_names(queues, "queues")

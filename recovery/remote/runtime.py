@@ -26,9 +26,10 @@ from recovery.operations.firing import Fired
 from recovery.queue.runtime import Runtime
 from recovery.queue.waking import Wake, Watching
 from recovery.remote.bodies import claim_body, cost_body, identity_body, update_body
-from recovery.remote.protocol import APPROVALS, NAMED_STEPS, STEP_FACTS, from_json, in_path
+from recovery.remote.protocol import APPROVALS, NAMED_STEPS, QUEUE_LIMITS, STEP_FACTS, from_json, in_path
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.remote.waking import long_polling
+from recovery.storage.log import warn_once
 
 WATCH_SECONDS: Final = 20.0
 WATCHED_ENDS_MAX: Final = 16
@@ -54,6 +55,9 @@ class RemoteRuntime(Runtime):
             updates = [replace(update, declined=None) for update in updates]
         if self._service.protocol < STEP_FACTS:
             updates = list(map(without_step_facts, updates))
+        if self._service.protocol < QUEUE_LIMITS and any(update.hold for update in updates):
+            warn_once("The service is too old for everywhere=True, so only this worker pauses. Upgrade the service.")
+            updates = [replace(update, hold=None) for update in updates]
         if self._service.protocol < NAMED_STEPS:
             updates = list(map(for_unnamed_steps, updates))
         body = {

@@ -12,6 +12,7 @@ from recovery.repositories.exchange import ExchangeRepository
 from recovery.repositories.inbox import InboxRepository, MessageRepository
 from recovery.repositories.journal import JournalRepository
 from recovery.repositories.keys import KeyRepository
+from recovery.repositories.limits import LimitRepository
 from recovery.repositories.logs import LogRepository
 from recovery.repositories.outbox import OutboxRepository
 from recovery.repositories.readiness import ReadinessRepository
@@ -50,6 +51,7 @@ __all__ = [
     "JournalEntryRepository",
     "JournalRepository",
     "KeyRepository",
+    "LimitRepository",
     "ListRepository",
     "LogRepository",
     "LookupRepository",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from recovery.model import states
 from recovery.model.exchange import LOCKED, LOST, Action, Exchange, Exchanged, JustFinished, Update, Updated
@@ -20,7 +20,7 @@ from recovery.repositories.rows import IdentifiedTaskRow, TaskRow
 from recovery.repositories.short_paths import End, NotAllEnded, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.callers import CallerRepository
-from recovery.repositories.tasks.claims import ClaimRepository
+from recovery.repositories.tasks.claims import DRAIN_AFTER_SECONDS, ClaimRepository
 from recovery.repositories.tasks.endings import AttemptEnd, EndingRepository, Finished, state_after
 from recovery.repositories.tasks.leases import UNKNOWN_TASK, resume_refusal_reason
 from recovery.repositories.tasks.lookups import LookupRepository
@@ -28,9 +28,6 @@ from recovery.repositories.unit import Unit
 from recovery.repositories.workflows.event_waits import awaited_in
 from recovery.repositories.workflows.steps import StepRepository
 from recovery.repositories.workflows.suspensions import SuspensionRepository
-
-DRAIN_AFTER_SECONDS: Final = 10.0
-"""How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
 
 
 class ExchangeRepository(Repository):
@@ -59,13 +56,19 @@ class ExchangeRepository(Repository):
         updated = tuple(answers)
         if exchange.isolated_from and (rows := self.claims.lock_isolated(exchange.isolated_from)):
             if exchange.is_idle:
-                alone = tuple(self.claims.claim_locked(rows, owner))
+                alone = tuple(self.claims.claim_isolated(rows, owner))
                 return Exchanged(updated, alone, is_isolated=True, unaffordable=self.claims.unaffordable)
             if rows[0].now - rows[0].available_at >= DRAIN_AFTER_SECONDS:
                 return Exchanged(updated, must_drain=True)
         for demand in demands:
             claims += self.claims.claim_batch(owner, demand.limit, demand.queues, with_isolated=False)
-        return Exchanged(updated, tuple(claims), numbers=self.claims.numbers, unaffordable=self.claims.unaffordable)
+        return Exchanged(
+            updated,
+            tuple(claims),
+            numbers=self.claims.numbers,
+            unaffordable=self.claims.unaffordable,
+            limited=tuple(self.claims.limited),
+        )
 
     def _usual_ends(self, exchange: Exchange) -> dict[int, End]:
         """Return what the short path may end, by the place of its update. No other update can affect such a task."""
@@ -110,12 +113,13 @@ class ExchangeRepository(Repository):
             if row is None:
                 answers.append(self._answer_without_lock(unlocked.get(update.claim.task_id), update))
                 continue
-            if self.leases.refusal_reason(row, update.claim) is not None:
-                if answer := self._final_answer(row, update):
-                    # The task may have been finished in its handler's own transaction.
-                    logs += [(row, update.log)] if answer.state == states.DONE and update.log is not None else []
-                    answers.append(answer)
-                    continue
+            is_valid = self.leases.refusal_reason(row, update.claim) is None
+            if answer := (None if is_valid else self._final_answer(row, update)) or self._apply_limits(row, update):
+                # The task may have been finished in its handler's own transaction.
+                logs += [(row, update.log)] if answer.state == states.DONE and update.log is not None else []
+                answers.append(answer)
+                continue
+            if not is_valid:
                 self.leases.resume_row(row)
                 row = self.leases.lock([row.task_id])[row.task_id]
             if update.log is not None:
@@ -141,6 +145,14 @@ class ExchangeRepository(Repository):
             self.endings.end_attempts(ends)
         self.endings.finish_rows(finished, are_keys_locked=True)
         return tuple(answers)
+
+    def _apply_limits(self, row: TaskRow, update: Update) -> Updated | None:
+        """Hold a queue, or take a slot for a resumed claim. Return an answer if the update has to wait for that."""
+        if update.action is Action.RENEW:  # Any other update ends the claim at once, and so needs no slot.
+            is_applied = self.claims.limits.try_to_resume(row)
+        else:
+            is_applied = not update.hold or self.claims.limits.try_to_hold(row.queue, update.hold, update.reason)
+        return None if is_applied else Updated(LOCKED, update.claim.fence)
 
     def _store_max_attempts(self, row: TaskRow, max_attempts: int) -> None:
         """A worker never overrules the sender, and cannot take back the attempts that the task has had."""

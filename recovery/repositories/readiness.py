@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.base import Repository, among_parameter, first_by, is_among
+from recovery.repositories.limits import LimitRepository, has_limits
 from recovery.repositories.replies import line_of
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.storage.clock import NOW_ONCE
@@ -25,13 +26,22 @@ class ReadinessRepository(Repository):
     """Each method answers by index, however many rows are pending."""
 
     def of_queues(self, queues: Collection[str]) -> dict[str, Outlook]:
-        """Look for claimable tasks."""
-        return {name: self._outlook(_pending_tasks(self.tables), name=name) for name in queues}
+        """Look for tasks that are claimable, and that the limits of their queue let start."""
+        return {name: self._of_queue(name) for name in queues}
+
+    def _of_queue(self, name: str) -> Outlook:
+        row = self.execute(_pending_tasks(self.tables), name=name).one()
+        outlook = _outlook(row)
+        if not row.is_limited or outlook.ready_seconds is None:
+            return outlook
+        return next((limit.outlook() for limit in LimitRepository(self.unit).of_queues([name]).values()), outlook)
 
     def of_recipients(self, recipients: Collection[str]) -> dict[str, Outlook]:
         """Look for claimable replies."""
         return {
-            name: self._outlook(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), recipient=name)
+            name: _outlook(
+                self.execute(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), recipient=name).one()
+            )
             for name in recipients
         }
 
@@ -43,12 +53,12 @@ class ReadinessRepository(Repository):
         ended = [row.task_id for row in rows if row.state == states.DONE or tasks.ended(row.task_id)]
         return dict.fromkeys(task_ids, Outlook(None)) | dict.fromkeys(ended, Outlook(0.0))
 
-    def _outlook(self, statement: sa.Executable, **parameters: str) -> Outlook:
-        # The time comes last, so that a row which becomes claimable during the statement is in one of the answers.
-        row: Any = self.execute(statement, **parameters).one()
-        next_at, first_at, now = row
-        is_ready = first_at is not None and first_at <= now
-        return Outlook(now - first_at if is_ready else None, None if next_at is None else next_at - now)
+
+def _outlook(row: Any) -> Outlook:
+    """The time is read last, so that a row which becomes claimable during the statement is in one of the answers."""
+    next_at, first_at, now = row[:3]
+    is_ready = first_at is not None and first_at <= now
+    return Outlook(now - first_at if is_ready else None, None if next_at is None else next_at - now)
 
 
 def _next_and_first(
@@ -70,7 +80,8 @@ def _pending_tasks(tables: Tables) -> sa.Executable:
         tasks, [tasks.c.available_at], tasks.c.queue == NAME, tasks.c.priority == priorities.c.priority
     )
     is_paused = sa.exists().where(tables.pauses.c.queue == NAME)
-    return sa.select(*map(sa.func.min, times), NOW_ONCE).select_from(priorities).where(~is_paused)
+    is_limited = has_limits(tables, "name", is_one=True).label("is_limited")
+    return sa.select(*map(sa.func.min, times), NOW_ONCE, is_limited).select_from(priorities).where(~is_paused)
 
 
 @cache

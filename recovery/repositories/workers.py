@@ -32,6 +32,7 @@ class WorkerRow(Row):
     queues: str
     pauses: str | None
     seen_at: float
+    limits_seen_at: float | None
     now: float
 
 
@@ -51,7 +52,7 @@ class WorkerRepository(Repository):
         row = {"owner": checked_text(owner, "owner"), "queues": json.dumps(checked_names(queues, "queues"))}
         if pauses is not None:
             row["pauses"] = _encoded_pauses(pauses)
-        self.replace_row(self.tables.workers, "owner", row | {"seen_at": NOW})
+        self.replace_row(self.tables.workers, "owner", row | {"seen_at": NOW, "limits_seen_at": NOW})
 
     def seen(self) -> list[WorkerStatus]:
         """Return the workers of the last hour, by name."""
@@ -78,6 +79,7 @@ class WorkerRepository(Repository):
                 tuple(claims[row.owner]),
                 _current_pauses(row),
                 _is_alive(row),
+                ignores_limits=(row.limits_seen_at or 0.0) < row.seen_at - 1,
             )
             for row in self.fetch(WorkerRow, lately)
         ]

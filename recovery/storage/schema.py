@@ -17,7 +17,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0020"
+VERSION: Final = "0021"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 WARNING: Final = "warning"
@@ -55,6 +55,8 @@ class Tables:
         self.logs = _logs(metadata, prefix)
         self.costs = _costs(metadata, prefix)
         self.pauses = _pauses(metadata, prefix)
+        self.limits = _limits(metadata, prefix)
+        self.slots = _slots(metadata, prefix)
         self.schedules = _schedules(metadata, prefix)
         self.schedule_states = _schedule_states(metadata, prefix)
         self.tokens = _tokens(metadata, prefix)
@@ -383,6 +385,31 @@ def _pauses(metadata: sa.MetaData, prefix: str) -> sa.Table:
     )
 
 
+def _limits(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The queues that have limits, or that a handler has put on hold. `next_at` is when the rate allows a start."""
+    return sa.Table(
+        f"{prefix}task_limits",
+        metadata,
+        sa.Column("queue", Key, primary_key=True),
+        sa.Column("rate", sa.Text),
+        sa.Column("running_max", sa.Integer),
+        sa.Column("fair", sa.Boolean),
+        sa.Column("next_at", Seconds),
+        sa.Column("held_until", Seconds),
+        sa.Column("hold_reason", sa.Text),
+    )
+
+
+def _slots(metadata: sa.MetaData, prefix: str) -> sa.Table:
+    """The tasks that were claimed from a queue with a `running_max`. A row counts only while its task is running."""
+    return sa.Table(
+        f"{prefix}task_slots",
+        metadata,
+        sa.Column("queue", Key, primary_key=True),
+        sa.Column("number", sa.BigInteger, primary_key=True, autoincrement=False),
+    )
+
+
 def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
     """The messages that are sent at the times of a cron expression. `options`, `skips` and `payload` are JSON.
 
@@ -428,7 +455,10 @@ def _schedule_states(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _workers(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The workers, and when each was last seen. `queues` and `pauses` are JSON lists."""
+    """The workers, and when each was last seen. `queues` and `pauses` are JSON lists.
+
+    Only a release that obeys the limits of queues writes `limits_seen_at` together with `seen_at`.
+    """
     return sa.Table(
         f"{prefix}workers",
         metadata,
@@ -436,6 +466,7 @@ def _workers(metadata: sa.MetaData, prefix: str) -> sa.Table:
         sa.Column("queues", sa.Text, nullable=False),
         sa.Column("seen_at", Seconds, nullable=False),
         sa.Column("pauses", sa.Text),
+        sa.Column("limits_seen_at", Seconds),
     )
 
 

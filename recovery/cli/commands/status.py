@@ -12,6 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from recovery import Queue, QueueStatus, WorkerStatus
+from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
 from recovery.cli.output.terminal import cut, table, wrapped
 from recovery.model.encoding.display import one_line, printable
@@ -81,6 +82,7 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
     lines = queue_lines(queue.queues() if totals else current.queues, current.as_of, totals=totals)
+    lines += [wrapped(describe_limit(status)) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
     replies = f"Replies  {current.replies_to_deliver} to deliver"

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from recovery.cli.command import Options
 from recovery.cli.commands.deliver import DeliverOptions
+from recovery.cli.commands.limit import LimitOptions
 from recovery.cli.commands.schedule import ScheduleOptions
 from recovery.cli.commands.service.serve import ServeOptions
 from recovery.cli.commands.service.webhooks import WebhookOptions
@@ -48,9 +49,10 @@ GROUPS: Final[dict[str, type[Options]]] = {
     "schedule": ScheduleOptions,
     "webhook": WebhookOptions,
     "deliver": DeliverOptions,
+    "limit": LimitOptions,
 }
 """The kinds of tables that are written [GROUP.NAME]."""
-STORED: Final = (ScheduleOptions, WebhookOptions)
+STORED: Final = (ScheduleOptions, WebhookOptions, LimitOptions)
 """These start no process. They are stored in the database, under the name in their heading."""
 NO_DATABASE: Final = "sqlite://"
 """Stands in for a wrong URL, so that the rest of the file can be checked. It is never opened."""
@@ -200,7 +202,7 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
             yield Table(ServeOptions, SERVE, f"{file}: [{SERVE}]", {})
         elif not isinstance(values, dict):
             continue
-        elif heading not in GROUPS:
+        elif heading not in GROUPS or _is_former_worker(heading, values):
             yield Table(ServeOptions if heading == SERVE else WorkOptions, heading, f"{file}: [{heading}]", values)
         else:
             if loose := [name for name, inner in values.items() if not isinstance(inner, dict)]:
@@ -208,6 +210,11 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
             for name, inner in values.items():
                 if name not in loose:
                     yield Table(GROUPS[heading], name, f"{file}: [{heading}.{name}]", inner)
+
+
+def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
+    """Whether [limit] is a worker of that name, as it was for earlier releases."""
+    return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
 
 def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors: Mistakes) -> Member[Options] | None:

@@ -1,4 +1,4 @@
-"""Check a team, store its schedules and webhooks, and start its members."""
+"""Check a team, store its schedules, webhooks and limits, and start its members."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import typer
 from recovery import Queue, migrate
 from recovery.cli.command import Options
 from recovery.cli.commands.deliver import DeliverOptions
+from recovery.cli.commands.limit import LimitOptions
 from recovery.cli.commands.schedule import ScheduleOptions
 from recovery.cli.commands.service.serve import ServeOptions
 from recovery.cli.commands.service.webhooks import WEBHOOK_ARGUMENTS, WebhookOptions
@@ -22,7 +23,7 @@ from recovery.cli.commands.work import WorkOptions
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import call_with_retry, database_options, opened
 from recovery.cli.output.terminal import print_error
-from recovery.cli.up.file import TeamFile, described
+from recovery.cli.up.file import STORED, TeamFile, described
 from recovery.cli.up.members import Member, NamedMembers
 from recovery.cli.up.wiring import loose_ends
 from recovery.model.suggestions import suggested
@@ -59,7 +60,7 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 def _prepare(team: TeamFile) -> list[str]:
     """Check all members, migrate and store. Return the mistakes: from the first one on, the database is left alone."""
-    others = team.of(ServeOptions, DeliverOptions, ScheduleOptions, WebhookOptions)
+    others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())
     if mistakes:
         return mistakes + _check(team.of(WorkOptions), WorkOptions.mistakes_without_database)
@@ -97,19 +98,19 @@ def _write(report: Note, mistakes: list[str]) -> None:
 
 
 def _store(team: TeamFile) -> list[str]:
-    """Add or replace the webhooks and the schedules. Return what the database refuses, such as the name of a token."""
+    """Add or replace the webhooks, limits and schedules. Return what the database refuses, such as a token's name."""
     mistakes = []
     for member in team.of(WebhookOptions):
         errors = Mistakes()
         with member.applied() as webhook, errors.about("", WEBHOOK_ARGUMENTS):
             print(f"The webhook {member.name!r} is at {call_with_retry(webhook.create).path}")
         mistakes += described(member.place, WebhookOptions, errors)
-    for table in [] if mistakes else team.of(ScheduleOptions):
+    for table in [] if mistakes else [*team.of(LimitOptions), *team.of(ScheduleOptions)]:
         errors = Mistakes()
-        with table.applied() as schedule, errors.about(""):
-            if code := call_with_retry(schedule.run):
+        with table.applied() as options, errors.about(""):
+            if code := call_with_retry(options.run):
                 raise typer.Exit(code)
-        mistakes += described(table.place, ScheduleOptions, errors)
+        mistakes += described(table.place, type(table.options), errors)
     return mistakes
 
 
@@ -118,8 +119,16 @@ def _note_others(team: TeamFile) -> None:
     with opened(Queue, team.url, team.table_prefix) as queue:
         stored = {("schedule", schedule.name) for schedule in queue.schedules() if not schedule.paused}
         stored |= {("webhook", webhook.name) for webhook in queue.webhooks()}
+        limits = {status.queue: status.limit for status in queue.queues(with_ended=False) if status.limit}
+        stored |= {("limit", name) for name, limit in limits.items() if limit.rate or limit.running or limit.fair}
+    stored -= {("limit", member.name) for member in team.of(LimitOptions)}
     stored -= {("schedule", member.name) for member in team.of(ScheduleOptions)}
     stored -= {("webhook", member.name) for member in team.of(WebhookOptions)}
     for kind, name in sorted(stored):
-        command = suggested(f"{kind} remove", name, **database_options(team.url, team.table_prefix))
+        place = database_options(team.url, team.table_prefix)
+        command = (
+            suggested(kind, name, remove=True, **place)
+            if kind == "limit"
+            else suggested(f"{kind} remove", name, **place)
+        )
         print(f"Note: the {kind} {name!r} is not in this file, and stays active. To end it: {command}", file=sys.stderr)

@@ -50,7 +50,8 @@ def known_keys(table: Mapping[str, Any], keys: Collection[str], mistakes: Mistak
         elif key in keys:
             values[key] = value
         else:
-            tables = "A worker is [NAME]. Others are [schedule.NAME], [webhook.NAME], [deliver.NAME] and [serve]."
+            others = "[schedule.NAME], [webhook.NAME], [deliver.NAME], [limit.QUEUE] and [serve]"
+            tables = f"A worker is [NAME]. Others are {others}."
             remedy = tables if isinstance(value, dict) else f"The keys are {', '.join(sorted(keys))}."
             mistakes.append(unknown_key(written, keys, remedy))
     return values

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from recovery.cli.commands.deliver import DeliverOptions
+from recovery.cli.commands.limit import LimitOptions
 from recovery.cli.commands.schedule import ScheduleOptions
 from recovery.cli.commands.service.serve import ServeOptions
 from recovery.cli.commands.service.webhooks import WebhookOptions
@@ -23,6 +24,8 @@ def loose_ends(team: TeamFile) -> Iterator[str]:
         source = member.options
         if isinstance(source, WebhookOptions | ScheduleOptions) and knows_queues and source.to not in queues:
             yield f"{member.place} to: No worker in this file works on {source.to!r}."
+        if isinstance(source, LimitOptions) and knows_queues and source.name not in queues:
+            yield f"{member.place}: No worker in this file works on {source.name!r}."
         if isinstance(source, WebhookOptions) and not team.of(ServeOptions):
             yield f"{member.place}: With `serve = false`, nothing in this file receives its deliveries."
     senders = {worker.principal for worker in workers} | {member.name for member in team.of(WebhookOptions)}

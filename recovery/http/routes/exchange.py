@@ -45,10 +45,11 @@ from recovery.http.schemas import (
     schema_of,
 )
 from recovery.model.exchange import LOST, Action, Declined, Demand, Exchange, Exchanged, Update
-from recovery.model.fields import TEXT_KEY, integer, one_of
+from recovery.model.fields import TEXT_KEY, integer, one_of, seconds
 from recovery.model.inputs.costs import COST, RunCost
 from recovery.model.inputs.messages import following_messages
 from recovery.model.options import OPTIONS
+from recovery.model.queue_limits import HOLD_SECONDS_MAX
 from recovery.model.validation import (
     BATCH_MAX,
     NAMES_MAX,
@@ -63,6 +64,7 @@ DEMANDS_MAX: Final = 2 * NAMES_MAX
 ACTIONS: Final = list(map(str, Action))
 DECLINED: Final = one_of(list(map(str, Declined)))
 LIMIT: Final = integer(1, BATCH_MAX)
+HOLD: Final = seconds(0.0, HOLD_SECONDS_MAX)
 
 
 def _read_action(value: Any, name: str, _: Context) -> Action:
@@ -95,6 +97,9 @@ UPDATE_FIELDS: Final[Fields] = {
     "isolate": FLAG.described("true: its process has died, so it must run alone next time."),
     "declined": checked_by(DECLINED.schema, lambda value, name: Declined(DECLINED.check(value, name))).described(
         "With `release`: why it was not run."
+    ),
+    "hold": checked_by(HOLD.schema, HOLD.check).described(
+        "With `release`: for how many seconds no worker may start a task of this queue."
     ),
     "max_attempts": Field(OPTIONS["max_attempts"].rule.schema, _read_attempts).described(
         "With `renew`: replaces that of a task whose claim says `has_default_attempts`."

@@ -1,4 +1,4 @@
-"""Count the tasks of queues, and claim one."""
+"""Count the tasks of queues, claim one, and limit a queue."""
 
 from __future__ import annotations
 
@@ -11,21 +11,26 @@ from starlette.responses import Response
 
 from recovery.http.context import Context
 from recovery.http.fields import (
+    FLAG,
+    Field,
     Parameter,
     flag_in_query,
+    in_path,
     parameter_description,
 )
 from recovery.http.inputs import (
     WAIT,
     WORKER,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import Answer, Problem
 from recovery.http.requests import (
     owner_prefix,
 )
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
+    INTEGER,
     KEY,
+    STRING,
     list_of,
     schema_of,
 )
@@ -97,3 +102,22 @@ async def list_claimable(
 
     watch = partial(service.runtime.watch_tasks, queues)
     return Answer(await context.long_poll(poll, watch, wait, service.read_polls) or [])
+
+
+def _read_limited(queue: str, _: str, context: Context) -> str:
+    if not context.access.operates:
+        raise Problem(403, "Only an operator may limit a queue. That needs a token that was created with --operate.")
+    return queue
+
+
+@routes.add("PUT", "/limits/{queue}", {204: ("They are stored.", None)}, is_strict=True)
+def limit(
+    context: Context,
+    queue: Annotated[str, in_path("queue", "The name of the queue.", _read_limited)],
+    rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
+    running: Annotated[int | None, Field(INTEGER).described("How many may run at a time.")] = None,
+    fair: Annotated[bool, FLAG.described("true: keys take turns.")] = False,
+) -> Response:
+    """Replace the limits of a queue, which bind all workers. An empty object removes them."""
+    context.queue.limit(queue, rate=rate, running=running, fair=fair)
+    return Response(status_code=204)

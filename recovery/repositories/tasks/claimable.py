@@ -16,6 +16,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.leases import has_overdue
+from recovery.repositories.limits import has_limits
 from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, PlacedRow, has_bookmarked_row, place_in, table_id
 from recovery.repositories.tasks.queries import (
     CLAIMED_COLUMNS,
@@ -39,6 +40,8 @@ BEGINNING: Final[Sequence[sa.ColumnElement[Any]]] = (
 )
 PRIORITIES: Final = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
 """Both databases read these in the order given, and stop as soon as they have the one that is asked for."""
+LIMITED: Final = PRIORITY_MAX + 1
+"""In place of the next priority: one of the queues has limits, so nothing was searched."""
 IN_TIME_MAX: Final = 1_000
 """Up to so many tasks that are not overdue can be sorted, in place of reading past those that are."""
 
@@ -50,12 +53,14 @@ class Search(NamedTuple):
     has_bookmark: bool = False
     may_have_emptied: bool = False
     """Whether it has a bookmark that was used for more than one queue."""
+    knows_limits: bool = False
+    """Whether the caller sees to the limits of the queues. Otherwise, no task is found if any queue has one."""
 
 
 class SearchRow(ClaimableTaskRow, PlacedRow):
     """A locked task or, as the last row if they are fewer than the limit, where to search next.
 
-    That row has only `now`, `has_overdue`, and in `priority` the next lower one with claimable work, or -1.
+    That row has only `now`, `has_overdue`, and in `priority` the next lower one with claimable work, -1, or LIMITED.
     """
 
     has_overdue: bool | None
@@ -91,6 +96,11 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
     since = OVERDUE_SINCE if has_bookmark else None
     is_overdue = _once("overdue", sa.select(has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue")))
     may_search = sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue.scalar_subquery()))
+    next_priority: Any = sa.func.coalesce(with_work.offset(ONE).scalar_subquery(), sa.literal_column("-1"))
+    if not kind.knows_limits:
+        is_limited = has_limits(tables, "queues", is_one=kind.is_one)
+        may_search &= ~is_limited
+        next_priority = sa.case((is_limited, sa.literal_column(str(LIMITED))), else_=next_priority)
     # Without a priority, no task is read. Among the conditions on tasks, SQLite would test this for each of them.
     highest = with_work.where(may_search).scalar_subquery()
 
@@ -107,7 +117,6 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
         rows = rows.order_by(first.c.available_at, first.c.number).limit(LIMIT)
 
     locked = _with_messages(tables, rows)
-    next_priority = sa.func.coalesce(with_work.offset(ONE).scalar_subquery(), sa.literal_column("-1"))
     last = {"priority": next_priority.label("priority"), "now": NOW.label("now")}
     names = locked.selected_columns.keys()
     next_search = is_overdue.with_only_columns(*(last.get(name, NULL) for name in names), *is_overdue.selected_columns)

@@ -6,8 +6,9 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from recovery.errors import Busy
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.exchange import Unaffordable
@@ -18,11 +19,13 @@ from recovery.model.validation import BATCH_MAX, checked_int, checked_names, che
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK
 from recovery.repositories.keys import KeyRepository
+from recovery.repositories.limits import LimitRepository, LimitRow
 from recovery.repositories.rows import TaskRow
 from recovery.repositories.short_paths import ClaimedRow, End, ShortPaths
 from recovery.repositories.tasks.bookmarks import lock_next
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.claimable import (
+    LIMITED,
     Search,
     SearchRow,
     claimable_tasks,
@@ -44,6 +47,14 @@ from recovery.repositories.tasks.queries import (
 from recovery.repositories.unit import Unit
 from recovery.storage.transactions import NeedsLongPath
 
+DRAIN_AFTER_SECONDS: Final = 10.0
+"""How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
+QUEUE_FULL: Final = "The queue has as many running tasks as its limit allows. Nothing was changed. Resume again later."
+
+
+class _Limited(Exception):
+    """A search has met a queue with limits, and has locked nothing in it."""
+
 
 class ClaimRepository(Repository):
     """Claims tasks, and does what a valid claim allows short of an end. `Queue` describes what callers see."""
@@ -58,6 +69,9 @@ class ClaimRepository(Repository):
         """The row number of each task that this repository has claimed, by its id."""
         self.unaffordable: tuple[Unaffordable, ...] = ()
         """The tasks that have failed for their budget in place of a claim."""
+        self.limited: set[str] = set()
+        """The queues with limits that were asked for. They may have more tasks than were claimed."""
+        self.limits = LimitRepository(unit)
         self._short_claim: Callable[..., list[ClaimedRow]] | None = None
         """What to run in place of the next search, if that is the first of a claim."""
 
@@ -76,19 +90,54 @@ class ClaimRepository(Repository):
         queues = checked_names(queues, "queues")
         self._short_claim = partial(ShortPaths(self.unit).claim, owner, ends) if self.unit.has_short_paths else None
         search = partial(self._search, queues, limit, with_isolated=with_isolated)
-        while rows := lock_next(self.unit, queues, limit, search):
-            if isinstance(rows[0], ClaimedRow) and rows[0].lease_until is not None:
-                return self._claims_on(rows, owner, rows[0].lease_until)
-            if claims := self.claim_locked(rows, owner):
-                return claims
+        try:
+            while rows := lock_next(self.unit, queues, limit, search):
+                if isinstance(rows[0], ClaimedRow) and rows[0].lease_until is not None:
+                    return self._claims_on(rows, owner, rows[0].lease_until)
+                if claims := self._claim_locked(rows, owner):
+                    return claims
+        except _Limited:
+            return self._claim_within_limits(owner, limit, queues, with_isolated=with_isolated)
         return []
 
+    def _claim_within_limits(
+        self, owner: str, limit: int, queues: Sequence[str], *, with_isolated: bool
+    ) -> list[Claim]:
+        """Search each limited queue by itself and the others together, and claim the tasks that come first."""
+        limits = self.limits.lock_for_starts(queues)
+        self.limited.update(limits)
+        searches: dict[tuple[str, ...], int] = {
+            (queue,): min(limit, row.starts())
+            for queue, row in limits.items()
+            # Workers leave the next start to a task that has waited too long to run alone.
+            if row and (with_isolated or row.now - (row.isolated_since or row.now) < DRAIN_AFTER_SECONDS)
+        }
+        if others := tuple(queue for queue in queues if queue not in limits):
+            searches[others] = limit
+        while True:
+            rows: list[SearchRow] = []
+            for names, count in searches.items():
+                search = partial(self._search, names, count, with_isolated=with_isolated, knows_limits=True)
+                rows += lock_next(self.unit, names, count, search)
+            claims = self._claim_locked(_in_order(rows)[:limit], owner, limits)
+            if claims or not rows:
+                return claims
+
     def _search(
-        self, queues: Sequence[str], limit: int, bookmark: Mapping[str, Any], *, with_isolated: bool
+        self,
+        queues: Sequence[str],
+        limit: int,
+        bookmark: Mapping[str, Any],
+        *,
+        with_isolated: bool,
+        knows_limits: bool = False,
     ) -> list[SearchRow]:
-        """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first."""
+        """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first.
+
+        Raises _Limited, unless the caller `knows_limits`.
+        """
         dialect = self.connection.dialect.name
-        kind = Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1)
+        kind = Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1, knows_limits)
         parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated, **bookmark}
         rows: list[SearchRow] = []
         priority_max, even_if_overdue = PRIORITY_MAX, False
@@ -102,6 +151,10 @@ class ClaimRepository(Repository):
             if rows[-1].has_overdue is None:
                 break
             next_search = rows.pop()
+            if next_search.priority == LIMITED:
+                if next_search.has_overdue:  # A full queue gets the slots of expired leases back.
+                    self.leases.try_to_update_overdue(self._update_overdue)
+                raise _Limited
             if next_search.has_overdue and not (even_if_overdue or rows):
                 has_more = self.leases.try_to_update_overdue(self._update_overdue)
                 if has_more and self.execute(has_many_in_time(self.tables)).first() is None:
@@ -111,18 +164,29 @@ class ClaimRepository(Repository):
                 priority_max, even_if_overdue = PRIORITY_MAX, True
             else:
                 priority_max, even_if_overdue = next_search.priority, even_if_overdue or bool(rows)
-        return sorted(rows, key=lambda row: (-row.priority, row.available_at, row.number))
+        return _in_order(rows)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
         self.endings.update_overdue(KeyRepository(self.unit).without_locked_keys(rows))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the first claimable task that must run alone, if there is one."""
-        names = json.dumps(checked_names(queues, "queues"))
-        return self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=names)
+        """Lock the first claimable task that must run alone, if there is one that its queue's limits let start."""
+        names = list(checked_names(queues, "queues"))
+        while rows := self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=json.dumps(names)):
+            if all(limit.starts() for limit in self.limits.of_queues([rows[0].queue]).values()):
+                break
+            names.remove(rows[0].queue)
+        return rows
 
-    def claim_locked(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim locked rows. Those whose payload cannot be read fail."""
+    def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
+        """Claim what `lock_isolated` has returned."""
+        limits = self.limits.lock_for_starts([rows[0].queue])
+        return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
+
+    def _claim_locked(
+        self, rows: Sequence[ClaimableTaskRow], owner: str, limits: Mapping[str, LimitRow | None] | None = None
+    ) -> list[Claim]:
+        """Claim locked rows, and count them against the locked `limits`. Those whose payload cannot be read fail."""
         if budgets := {row.root or row.number: row.budget_usd for row in rows if row.budget_usd is not None}:
             rows = self._within_budget(rows, budgets)
         now = max((row.now for row in rows), default=0.0)
@@ -134,6 +198,9 @@ class ClaimRepository(Repository):
         if not rows:
             return []
         until = self.leases.claim_rows(rows, owner, self.settings.lease_seconds, resumes=0)
+        for queue, limit in (limits or {}).items():
+            if limit and (started := [row.number for row in rows if row.queue == queue]):
+                self.limits.count_starts(limit, started, max(row.now for row in rows))
         self.numbers |= {row.task_id: row.number for row in rows}
         return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
 
@@ -165,9 +232,11 @@ class ClaimRepository(Repository):
         self.update(self.tables.tasks, [row], lease_until=lease_until)
         return replace(claim, lease_until=lease_until)
 
-    def resume(self, claim: Claim) -> Claim:
-        """Renew a claim even if its lease has expired. The attempt stays the same."""
+    def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
+        """Renew a claim even if its lease has expired. One that ends in this transaction needs no slot."""
         row = checked_resumable(self.leases.lock_one(checked_claim(claim).task_id), claim)
+        if needs_slot and not self.limits.try_to_resume(row):
+            raise Busy(QUEUE_FULL)
         return replace(claim, fence=row.fence + 1, lease_until=self.leases.resume_row(row))
 
     def checkpoint(self, claim: Claim, data: str) -> None:
@@ -184,3 +253,7 @@ class ClaimRepository(Repository):
         rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
         self.endings.update_overdue(rows)
         return bool(rows)
+
+
+def _in_order(rows: Sequence[SearchRow]) -> list[SearchRow]:
+    return sorted(rows, key=lambda row: (-row.priority, row.available_at, row.number))

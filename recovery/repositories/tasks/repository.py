@@ -65,7 +65,8 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
     def resume(self, claim: Claim) -> Claim:
         """Renew a claim even if its lease has ended, and return the new claim. The old one is then invalid.
 
-        Raises Fenced if another worker has claimed the task since, or if it has ended.
+        Raises Fenced if another worker has claimed the task since, or if it has ended. Raises Busy if the task
+        has lost its slot, and the limit of its queue leaves no other.
         """
         return self._units.write(lambda unit: ClaimRepository(unit).resume(claim), repeatable=True)
 

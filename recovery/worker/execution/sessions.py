@@ -20,6 +20,7 @@ from recovery.model import states
 from recovery.model.messages import Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
+from recovery.queue.methods import resume_to_finish
 from recovery.storage.backends import backend_of
 from recovery.storage.urls import without_secrets
 from recovery.worker.execution.attempt import Attempt, Ending, Interruption
@@ -194,7 +195,7 @@ class _Transaction:
         try:
             methods.finish(claim, result, then)
         except Fenced:  # On SQLite, the function's own writes keep the worker from renewing the lease.
-            methods.finish(methods.resume(claim), result, then)
+            methods.finish(resume_to_finish(methods, claim), result, then)
 
 
 def _checked_kind(session: Any, callee: Callee) -> Any:

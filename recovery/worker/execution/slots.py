@@ -141,7 +141,7 @@ class Slots:
         if ending.kind is Kind.DONE or ending.kind is Kind.SUSPENDED:
             return bool(health.failed_ids) and _recover(health, now)
         if ending.pause is not None:
-            seconds = PAUSES[0] if ending.pause.seconds is None else ending.pause.seconds
+            seconds = endings.POSTPONED_SECONDS if ending.pause.seconds is None else ending.pause.seconds
             if health.is_postponed and health.paused_until > now and health.paused_until + 1 >= now + seconds:
                 return False  # The other slots find out the same.
             return self._pause(attempt, now, seconds, str(ending.pause), is_postponed=True)

@@ -172,6 +172,14 @@ def test_tables_that_lead_nowhere_get_a_warning(command, monkeypatch):
     assert warned(f'serve = false\n{GOOD}queue = "other"\n{rest}as = "ww"') == expected
 
 
+def test_a_table_of_limits_is_checked_and_a_worker_may_still_be_named_limit(command, monkeypatch):
+    assert "[limit.mail] rate: Write rate like" in refusal(command, f'{GOOD}[limit.mail]\nrate = "0/minute"\n')
+    monkeypatch.chdir(command.folder)
+    Path("t.toml").write_text('serve = false\n[limit]\nhandler = "h:run"\n')
+    team = enter_team("t.toml", {"url": "sqlite:///t.db"})
+    assert (team.mistakes, [member.options.handler for member in team.members]) == ([], ["h:run"])
+
+
 def test_a_missing_default_database_says_how_to_name_another(command):
     Path(command.url.removeprefix("sqlite:///")).unlink()
     assert "--url or RECOVERY_URL" in command.run("status").err
@@ -181,12 +189,13 @@ def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
     file = command.folder / "sub" / "team.toml"
     file.parent.mkdir()
     (file.parent / "who.py").write_text("import os\ndef run(_):\n print(os.environ['WORD'])\n return os.getppid()")
-    member = '[alice]\nhandler = "who:run"\nenv = { WORD = "hi\\rbob" }\n'
+    member = '[alice]\nhandler = "who:run"\nenv = { WORD = "hi\\rbob" }\n[limit.default]\nrunning = 3\n'
     file.write_text(f'url = "sqlite:///own.db"\nserve = false\n{member}{SCHEDULE}payload = {{ n = 1 }}')
     up = command.start("up", file)
     line_with(up.stderr, "alice | Waiting for tasks")
     with Queue.open(f"sqlite:///{file.parent}/own.db", principal="me") as queue:
         assert [schedule.payload for schedule in queue.schedules()] == [{"n": 1}]
+        assert queue.queues()[0].limit.running == 3
         first = queue.wait(queue.send("default", {}).task_id, 60)
         assert first.owner.startswith("alice@") and line_with(up.stdout, "done").startswith("alice | ")
         assert re.fullmatch(r"alice \| hi\\\w+bob\n", line_with(up.stderr, "bob"))

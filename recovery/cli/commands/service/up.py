@@ -36,7 +36,7 @@ def up(
     A TOML file describes a whole team: recovery up team.toml
 
     Each table [NAME] is a worker, whose keys are the options of `recovery work`. Likewise, there are [schedule.NAME],
-    [webhook.NAME], [deliver.NAME] and [serve].
+    [webhook.NAME], [deliver.NAME], [limit.QUEUE] and [serve].
 
     Without a file, all other options are those of `recovery work`: recovery up --handler add:add
     """

@@ -1,0 +1,92 @@
+"""`recovery limit`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import asdict, dataclass
+from typing import Annotated
+
+import typer
+
+from recovery import Queue, QueueLimit, QueueStatus
+from recovery.cli.command import Options
+from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
+from recovery.cli.options import AsJson, Schema, TablePrefix, UrlOrService, opened
+from recovery.cli.output.terminal import wrapped
+from recovery.model.encoding.display import printable
+from recovery.model.inputs.queue_limits import checked_limits
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class LimitOptions(Options):
+    """Limit QUEUE for all workers together.
+
+    The options replace all earlier limits of the queue. Without any, this shows its limits; without QUEUE, those of all
+    queues. With a token, only an operator may change them.
+    """
+
+    name: Annotated[str | None, typer.Argument(metavar="QUEUE", hidden=True)] = None
+    rate: Annotated[
+        str | None, typer.Option(metavar="N/UNIT", help="How many tasks may start per second, minute, hour or day.")
+    ] = None
+    running: Annotated[int | None, typer.Option(metavar="NUMBER", help="How many tasks may run at a time.")] = None
+    fair: Annotated[bool, typer.Option("--fair", help="Let keys take turns.")] = False
+    remove: Annotated[bool, typer.Option("--remove", help="Remove all limits of the queue.")] = False
+    url: UrlOrService
+    table_prefix: TablePrefix = ""
+    schema: Schema = None
+    as_json: AsJson = False
+
+    def run(self) -> int:
+        self._check()
+        with opened(Queue, self.url, self.table_prefix) as queue:
+            statuses = self._statuses(queue)
+            if self.name is not None and (self.remove or self._has_limits()):
+                queue.limit(self.name, rate=self.rate, running=self.running, fair=self.fair)
+                before, statuses = str(statuses[0].limit or QueueLimit()), self._statuses(queue)
+                if before not in (str(QueueLimit()), str(statuses[0].limit)):
+                    print(f"Before: {before}", file=sys.stderr)
+        for status in statuses:
+            facts = {"queue": status.queue, **asdict(status.limit or QueueLimit())}
+            print(json.dumps(facts) if self.as_json else wrapped(describe_limit(status)))
+        if not (statuses or self.as_json):
+            print("No queue has limits.")
+        return 0
+
+    def mistakes(self) -> list[OptionError]:
+        mistakes = Mistakes()
+        with mistakes.about("", {"rate": "rate", "running": "running"}):
+            self._check()
+        return mistakes
+
+    def _has_limits(self) -> bool:
+        return self.rate is not None or self.running is not None or self.fair
+
+    def _check(self) -> None:
+        if self.remove and self._has_limits():
+            raise UsageError("remove", "Give limits or --remove, not both.")
+        if self.name is not None:
+            checked_limits(self.name, self.rate, self.running, self.fair)
+        elif self.remove or self._has_limits():
+            raise UsageError("name", "Name the queue, for example: recovery limit mail --rate 600/minute")
+
+    def _statuses(self, queue: Queue) -> list[QueueStatus]:
+        """Return the queue that is named, or else all that have limits."""
+        limited = [status for status in queue.queues(with_ended=False) if status.limit]
+        if self.name is None:
+            return limited
+        return [
+            next((one for one in limited if one.queue == self.name), QueueStatus(self.name, 0, 0, 0, 0, None, None))
+        ]
+
+
+def describe_limit(status: QueueStatus) -> str:
+    """Return the limits of a queue and, if they are why its tasks wait, say so."""
+    limit = status.limit or QueueLimit()
+    text = f"Limits of {status.queue!r}: {limit}."
+    if limit.reason and status.waiting:
+        text += f" {status.waiting} waiting, because {limit.reason}"
+    elif limit.held_until is not None:
+        text += f" But {limit.reason}"
+    return printable(text)

@@ -1,0 +1,55 @@
+"""The limits of a queue (section 17 of the contract)."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from recovery.model.access.rates import parse_rate
+
+RUNNING_MAX: Final = 10_000
+HOLD_SECONDS_MAX: Final = 3_600.0
+
+
+@dataclass(frozen=True, slots=True)
+class QueueLimit:
+    """The limits of a queue, as `Queue.limit` has set them.
+
+    `held_until` is set while a handler's `Postponed(everywhere=True)` holds the queue. `reason` says why no further
+    task can start now, if that is so.
+    """
+
+    rate: str | None = None
+    running: int | None = None
+    fair: bool = False
+    held_until: float | None = None
+    reason: str | None = field(default=None, repr=False)
+
+    def __str__(self) -> str:
+        limits = [self.rate, self.running and f"{self.running} at a time", self.fair and "keys take turns"]
+        return ", ".join(text for text in limits if text) or "no limits"
+
+
+class Pace(NamedTuple):
+    """A rate as the seconds between two starts, and the number of starts that an idle queue saves up."""
+
+    interval_seconds: float
+    burst: int
+
+    @classmethod
+    def of(cls, rate: str) -> Pace:
+        """Return the pace of a rate such as `600/minute`. Raises InvalidEnvelope."""
+        count, seconds = parse_rate(rate)
+        return cls(seconds / count, max(1, count // seconds))
+
+    def first_start(self, next_at: float | None, now: float) -> float:
+        """Return the time of the first start that has not been used. It has passed if some are saved up."""
+        if next_at is not None and next_at > now + self.interval_seconds + 1:
+            return now  # The clock was set back, and the queue must not wait until it has caught up.
+        return max(-math.inf if next_at is None else next_at, now - (self.burst - 1) * self.interval_seconds)
+
+    def starts(self, next_at: float | None, now: float) -> int:
+        """Return how many tasks may start now."""
+        saved_seconds = now - self.first_start(next_at, now) + 1e-6  # Times near 10^9 are rounded by about that much.
+        return max(0, min(self.burst, math.floor(saved_seconds / self.interval_seconds) + 1))

@@ -1,0 +1,252 @@
+"""The limits of queues: how many tasks may run, how quickly they may start, and whether a handler holds them.
+
+A claim locks the row of a limited queue, and counts its running tasks in a later statement. No ending releases a slot:
+a slot counts only while its task is running, so no crash can leak one. Nobody waits long for a queue's row.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+from functools import cache
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.model import states
+from recovery.model.fields import shortened
+from recovery.model.inputs.queue_limits import checked_limits
+from recovery.model.queue_limits import HOLD_SECONDS_MAX, Pace, QueueLimit
+from recovery.model.validation import BATCH_MAX
+from recovery.repositories.base import Repository, among_parameter, first_by, is_among
+from recovery.repositories.rows import Row, TaskRow
+from recovery.storage import topics
+from recovery.storage.backends.row_locks import try_locking, upsert
+from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.schema import Tables, in_state, is_running
+from recovery.storage.watcher import Outlook
+
+WAIT_MS: Final = 250
+"""How long a claim waits for the row of a queue. Without any wait, a free slot would stay idle until the next poll."""
+FULL_LOOK_SECONDS: Final = 0.1
+"""How often an idle worker looks at a full queue. The end of a task announces nothing to it."""
+RATE_LOOK_SECONDS: Final = 0.02
+"""The same for a rate that allows a start more often than this."""
+BEHIND_SECONDS: Final = 0.2
+"""Workers that are no further behind the rate than this are waiting for it."""
+
+
+class LimitRow(Row):
+    """The limits of a queue. `running` counts its slots, and `isolated_since` is of a task that must run alone."""
+
+    queue: str
+    rate: str | None
+    running_max: int | None
+    fair: bool | None
+    next_at: float | None
+    held_until: float | None
+    hold_reason: str | None
+    running: int
+    isolated_since: float | None
+    now: float
+
+    def held_seconds(self) -> float:
+        """Return for how long the queue is still held."""
+        return 0.0 if self.held_until is None else max(0.0, self.held_until - self.now)
+
+    def free_slots(self) -> int:
+        """Return how many more tasks may run."""
+        return BATCH_MAX if self.running_max is None else max(0, self.running_max - self.running)
+
+    def starts(self) -> int:
+        """Return how many tasks may start now."""
+        paced = BATCH_MAX if self.rate is None else Pace.of(self.rate).starts(self.next_at, self.now)
+        return 0 if self.held_seconds() else min(paced, self.free_slots())
+
+    def is_empty(self) -> bool:
+        """Whether the row limits nothing any more."""
+        return self.rate is None and self.running_max is None and not (self.fair or self.held_seconds())
+
+    def outlook(self) -> Outlook:
+        """Say whether a claimable task may start, and when to look again."""
+        pace = None if self.rate is None else Pace.of(self.rate)
+        looks = [] if self.running_max is None else [FULL_LOOK_SECONDS]
+        if self.starts():
+            looks += [] if pace is None else [max(pace.interval_seconds, RATE_LOOK_SECONDS)]
+            return Outlook(0.0, min(looks, default=None))
+        paced_seconds = 0.0 if pace is None else pace.first_start(self.next_at, self.now) - self.now
+        return Outlook(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_LOOK_SECONDS))
+
+    def reason(self) -> str | None:
+        """Say which limit keeps tasks from starting. The text can follow the word "but"."""
+        if seconds := self.held_seconds():
+            why = f": {shortened(self.hold_reason, 160)}" if self.hold_reason else ""
+            return f"a handler has put the queue on hold for {math.ceil(seconds)} s more{why}"
+        if not self.free_slots():
+            return f"the queue is limited to {self.running_max} at a time, with {self.running} running"
+        is_paced = self.rate is not None and (self.next_at or 0.0) > self.now - BEHIND_SECONDS
+        return f"the queue is limited to {self.rate}" if is_paced else None
+
+
+class LimitRepository(Repository):
+    """Sets and reads limits, and counts the starts of tasks against them."""
+
+    def set(self, queue: str, rate: str | None, running: int | None, fair: bool) -> None:
+        """Replace the limits of a queue. A hold stays."""
+        queue, pace = checked_limits(queue, rate, running, fair), None if rate is None else Pace.of(rate)
+        self._lock_or_add(queue)
+        row, slots, tasks = self.of_queues([queue])[queue], self.tables.slots, self.tables.tasks
+        next_at = None if pace is None or row.next_at is None else min(row.next_at, row.now + pace.interval_seconds)
+        self._update(queue, rate=rate, running_max=running, fair=fair, next_at=next_at)
+        self.execute(sa.delete(slots).where(slots.c.queue == queue))
+        if running is not None:  # Tasks that are running already count too.
+            claimed = sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks), tasks.c.queue == queue)
+            self.execute(sa.insert(slots).from_select(["queue", "number"], claimed))
+        self._changed(queue)
+
+    def try_to_hold(self, queue: str, seconds: float, reason: str | None) -> bool:
+        """Let no task of a queue start for a time, unless it is held for longer. Return False if its row is locked."""
+        if not try_locking(self.connection, lambda: self._lock_or_add(queue), WAIT_MS):
+            return False
+        self._lock_or_add(queue)  # On SQLite, that has not been called.
+        row, seconds = self.of_queues([queue])[queue], min(seconds, HOLD_SECONDS_MAX)
+        if seconds > row.held_seconds():
+            self._update(queue, held_until=row.now + seconds, hold_reason=reason)
+        return True
+
+    def end_hold(self, queue: str) -> bool:
+        """Let a queue go on, and say whether it was held."""
+        if not any(row.held_seconds() for row in self.of_queues([queue]).values()):
+            return False
+        self._update(queue, held_until=None, hold_reason=None)
+        self._changed(queue)
+        return True
+
+    def all(self) -> dict[str, QueueLimit]:
+        """Return the limits of each queue that has any."""
+        return {
+            row.queue: QueueLimit(
+                row.rate, row.running_max, bool(row.fair), row.held_until if row.held_seconds() else None, row.reason()
+            )
+            for row in self.fetch(LimitRow, _all_limits(self.tables))
+            if not row.is_empty()
+        }
+
+    def of_queues(self, queues: Collection[str]) -> dict[str, LimitRow]:
+        """Return the rows of those queues that have one. Nothing is locked."""
+        wanted = _limits(self.tables, is_one=len(queues) == 1)
+        return {row.queue: row for row in self.fetch(LimitRow, wanted, **among_parameter("queues", list(queues)))}
+
+    def lock_for_starts(self, queues: Collection[str]) -> dict[str, LimitRow | None]:
+        """Return each limited queue with its locked row, or with None if no task of it may start."""
+        rows = self.of_queues(queues)
+        locked = self._lock([queue for queue, row in rows.items() if row.starts()])
+        for row in locked.values():
+            if row.is_empty():  # A hold has ended.
+                self._changed(row.queue)
+        return dict.fromkeys(rows) | {queue: row for queue, row in locked.items() if row.starts()}
+
+    def count_starts(self, limit: LimitRow, numbers: Sequence[int], now: float) -> None:
+        """Count tasks that were claimed at this time against the locked limits of their queue."""
+        if limit.rate is not None:
+            pace = Pace.of(limit.rate)
+            next_at = pace.first_start(limit.next_at, now) + len(numbers) * pace.interval_seconds
+            self._update(limit.queue, next_at=next_at)
+        self._add_slots(limit, numbers)
+
+    def try_to_resume(self, row: TaskRow) -> bool:
+        """Give a slot to a locked task whose claim is resumed. Return False if its queue is full."""
+        limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
+        if limit is None or limit.running_max is None:
+            return True
+        limit = self._lock([row.queue]).get(row.queue)
+        if limit is None or not limit.free_slots():
+            return False
+        self._add_slots(limit, [row.number])
+        return True
+
+    def _add_slots(self, limit: LimitRow, numbers: Sequence[int]) -> None:
+        if limit.running_max is not None:
+            self.execute(_delete_free_slots(self.tables), of_queue=limit.queue)
+            insert = _insert_slots(self.tables.slots, self.backend.insert_new)
+            self.backend.insert(self.connection, insert, [{"queue": limit.queue, "number": each} for each in numbers])
+
+    def _lock(self, queues: Sequence[str]) -> dict[str, LimitRow]:
+        """Lock the rows of queues, and return them as they are then. Those that stay locked by others are left out."""
+        if not queues:
+            return {}
+
+        def lock(names: Sequence[str], *, skip_locked: bool) -> list[str]:
+            rows = _lock(self.tables.limits, is_one=len(names) == 1, skip_locked=skip_locked)
+            return list(self.execute(rows, **among_parameter("queues", names)).scalars())
+
+        locked = lock(queues, skip_locked=True)
+        others = [queue for queue in queues if queue not in locked]
+        if others and try_locking(self.connection, lambda: lock(others, skip_locked=False), WAIT_MS):
+            locked += others
+        return self.of_queues(locked) if locked else {}
+
+    def _lock_or_add(self, queue: str) -> None:
+        self.execute(upsert(self.connection.dialect.name, self.tables.limits, "queue"), queue=queue).all()
+
+    def _update(self, queue: str, **values: Any) -> None:
+        self.backend.execute(self.connection, _update(self.tables.limits), {"of_queue": queue, **values})
+
+    def _changed(self, queue: str) -> None:
+        """Wake the workers of a locked queue. Without any limit, it gets the short path back."""
+        limits = self.tables.limits
+        if any(row.is_empty() for row in self.of_queues([queue]).values()):
+            self.execute(sa.delete(limits).where(limits.c.queue == queue))
+        self.unit.announce(topics.of_queue(queue))
+
+
+def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[bool]:
+    """Whether any of the queues in the parameter `name` has a row. See `among_parameter`."""
+    limits = tables.limits
+    return sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))
+
+
+def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
+    """Whether the task of a slot is running. SQLite may have given its number to a task of another queue."""
+    slots, tasks = tables.slots, tables.tasks
+    is_its = (tasks.c.state == states.RUNNING) & (tasks.c.queue == slots.c.queue)
+    task = sa.select(is_its).where(tasks.c.number == slots.c.number).correlate(slots)
+    return sa.func.coalesce(task.scalar_subquery(), sa.false(), type_=sa.Boolean)
+
+
+@cache
+def _all_limits(tables: Tables) -> sa.Select[Any]:
+    limits, slots, tasks = tables.limits, tables.slots, tables.tasks
+    running = sa.select(sa.func.count()).select_from(slots).where(slots.c.queue == limits.c.queue, _is_taken(tables))
+    # The expressions keep the planners off the index of all claimable tasks.
+    is_claimable = (tasks.c.queue.concat("") == limits.c.queue, tasks.c.available_at + 0 <= NOW_ONCE)
+    isolated = sa.select(tasks.c.available_at).where(in_state(tasks, states.PENDING), tasks.c.isolated_at.is_not(None))
+    isolated = first_by(isolated.where(*is_claimable), tasks.c.isolated_at, tasks.c.number)
+    return sa.select(limits, running.label("running"), isolated.label("isolated_since"), NOW.label("now"))
+
+
+@cache
+def _limits(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
+    return _all_limits(tables).where(is_among(tables.limits.c.queue, "queues", is_one=is_one))
+
+
+@cache
+def _lock(limits: sa.Table, *, is_one: bool, skip_locked: bool) -> sa.Select[Any]:
+    rows = sa.select(limits.c.queue).where(is_among(limits.c.queue, "queues", is_one=is_one)).order_by(limits.c.queue)
+    return rows.with_for_update(key_share=True, skip_locked=skip_locked)
+
+
+@cache
+def _update(limits: sa.Table) -> sa.Update:
+    return sa.update(limits).where(limits.c.queue == sa.bindparam("of_queue"))
+
+
+@cache
+def _delete_free_slots(tables: Tables) -> sa.Delete:
+    return sa.delete(tables.slots).where(tables.slots.c.queue == sa.bindparam("of_queue"), ~_is_taken(tables))
+
+
+@cache
+def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.Insert:
+    """A task that runs again may still have its row."""
+    return insert_new(slots, "queue", "number")
