@@ -131,6 +131,7 @@ def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
     # Keys come and go, because a holder in its backoff can block one for the rest of the run.
     key = f"{true_time() // 3:.0f}-{chance.randrange(2)}" if chance.random() < 0.3 else None
     takes_steps = queue == REQUESTS and chance.random() < 0.25
+    if_open: Any = chance.choice((None, None, None, None, "skip", "replace", "unique", "debounce")) if key else None
     return Envelope(
         message_id=message_id,
         sender=SENDER,
@@ -140,7 +141,8 @@ def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
         queue=queue,
         priority=3 if takes_steps else chance.randrange(3),
         key=key,
-        if_open=chance.choice((None, None, None, "skip", "replace")) if key else None,
+        if_open=if_open,
+        delay=0.2 if if_open == "debounce" else None,
     )
 
 

@@ -40,7 +40,7 @@ class Recipient(Enum):
 
 SENDER: Final = Recipient.SENDER
 ReplyTo = str | None | Literal[Recipient.SENDER]
-IfOpen = Literal["skip", "replace"] | None
+IfOpen = Literal["skip", "replace", "unique", "debounce"] | None
 
 
 class Dataclass(Protocol):
@@ -75,7 +75,9 @@ class Envelope:
     that sends it (W3C Trace Context): by default, the current one of OpenTelemetry.
 
     Tasks of a queue with the same `key` run one at a time, in order. If one of the sender's is already blocked,
-    `if_open="skip"` cancels the new task, and `"replace"` the blocked ones.
+    `if_open="skip"` cancels the new task, and `"replace"` the blocked ones. `"unique"` cancels the new task if the
+    sender has any open one, even a running one. `"debounce"` cancels the sender's tasks that have not begun, so that
+    only the last of a burst runs: after its `delay`, and at the latest ten such delays after the first.
 
     Once the runs of the task, and of all tasks below it, have cost `budget_usd` US dollars, no further one begins.
 

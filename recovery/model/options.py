@@ -25,6 +25,10 @@ ATTEMPTS_LIMIT: Final = 1_000_000
 PRIORITY_MAX: Final = 9
 SKIP: Final = "skip"
 REPLACE: Final = "replace"
+UNIQUE: Final = "unique"
+DEBOUNCE: Final = "debounce"
+DEBOUNCE_DELAYS_MAX: Final = 10
+"""A debounced task is claimable at the latest so many times its `delay` after the first message of its burst."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +76,9 @@ class Options:
     key: str | None = option(None, TEXT_KEY, "Tasks of a queue with the same key run one at a time, in order.")
     if_open: str | None = option(
         None,
-        one_of((SKIP, REPLACE)),
-        "If a task of yours already waits for this key: skip the new task, or replace the waiting one.",
+        one_of((SKIP, REPLACE, UNIQUE, DEBOUNCE)),
+        "If a task of yours already waits for this key: `skip` the new task, or `replace` the waiting one. `unique` "
+        "also skips it for a running one. `debounce` runs only the last of a burst, after its delay.",
         is_timing=True,
     )
     budget_usd: float | None = option(
@@ -107,6 +112,11 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
             options[name] = spec.rule.check(value, name)
     if "if_open" in options and "key" not in options:
         raise InvalidEnvelope("if_open applies to the tasks of a key. Give a key too.", field="if_open")
+    if options.get("if_open") == DEBOUNCE and not options.get("delay"):
+        raise InvalidEnvelope(
+            "if_open='debounce' needs a delay of more than 0 seconds: how long to wait for a further message.",
+            field="delay",
+        )
     return options
 
 

@@ -17,7 +17,7 @@ from sqlalchemy.sql.elements import Grouping
 from recovery.errors import Misconfigured
 from recovery.model import states
 
-VERSION: Final = "0021"
+VERSION: Final = "0022"
 """The newest revision in `migrations/`. This release needs it, or a later one that only adds to it."""
 
 WARNING: Final = "warning"
@@ -149,7 +149,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
     `isolated_at` is set if its process has died, so that its next attempt must run alone.
     `caller` is the number of the task that waits for this one. `key_taken_at` is when it became its key's holder.
     Only the first task of a request has its `budget_usd`. `has_default_attempts` says that the sender gave no
-    `max_attempts`.
+    `max_attempts`. `burst_at` is when the first message of a debounced burst was received.
     """
     table = sa.Table(
         f"{prefix}tasks",
@@ -169,6 +169,7 @@ def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
         sa.Column("key_taken_at", Seconds),
         sa.Column("budget_usd", sa.Double),
         sa.Column("has_default_attempts", sa.Boolean),
+        sa.Column("burst_at", Seconds),
         *(
             check.ddl_if(dialect=dialect)
             for dialect, is_one_of in (("postgresql", _is_one_of), ("sqlite", _equals_one_of))

@@ -180,7 +180,9 @@ class Evidence:
             return self.message_by_id.get(task_id, {}).get("sender"), task["queue"], task["key"]
 
         own = task_of(call)
-        others = [own] if call.asked["if_open"] == "skip" else self._cancelled_for[f"replaced by task {own}"]
+        others = (
+            [own] if call.asked["if_open"] in ("skip", "unique") else self._cancelled_for[f"replaced by task {own}"]
+        )
         return [other for other in others if line(other) == line(own) and self.task_by_id[other]["owner"] is None]
 
     def with_retries(self, task_id: str) -> Iterator[Row]:

@@ -47,11 +47,14 @@ def _end_of(task: Row) -> float:
 
 
 def key_runs_in_order(run: Evidence) -> Findings:
-    """A task is claimed only after all earlier tasks of its key have ended, so their claims never overlap."""
+    """A task is claimed only after all earlier tasks of its key have ended, so their claims never overlap.
+
+    A debounced task is left out, because it can take the place of an earlier one.
+    """
     claimed_at = _claim_times(run)
     free_at: dict[tuple[str, str], float] = defaultdict(lambda: -math.inf)
     for task in sorted(run.queue.tasks, key=lambda task: task["number"]):
-        if task["key"] is not None:
+        if task["key"] is not None and task.get("burst_at") is None:
             line = task["queue"], task["key"]
             if any(at < free_at[line] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
                 yield f"task {task['task_id']}", "it was claimed while an earlier task of its key was open"

@@ -1,4 +1,4 @@
-"""The random walk with handlers that take steps, people who answer, keys and retries."""
+"""The random walk with handlers that take steps, people who answer, events, keys and retries."""
 
 import itertools
 
@@ -20,18 +20,37 @@ class WaitingWalk(Walk):
         self.settled, self.seen = None, set()
 
     def script(self, depth=0):
-        kinds = ["ask", "sleep", "once", *["call"] * (4 - 2 * depth)]
+        kinds = ["ask", "sleep", "once", "wait_for", *["call"] * (4 - 2 * depth)]
         return [
-            [kind, *(self.script(depth + 1) for _ in range(self.random.choice((1, 2)) if kind == "call" else 0))]
+            [kind, self.event_name()]
+            if kind == "wait_for"
+            else [kind, *(self.script(depth + 1) for _ in range(self.random.choice((1, 2)) if kind == "call" else 0))]
             for kind in self.random.choices(kinds, k=self.random.choice((0, 0, 1) if depth else (0, 1, 2, 3)))
         ]
+
+    def event_name(self):
+        """Names come and go, so that events come early, late, twice and never."""
+        return f"event {len(self.model.tasks) // 15 + self.random.randrange(2)}"
+
+    def emit(self):
+        waits = [task.sent for task in self.model.tasks.values() if "event" in task.sent.payload][-3:]
+        name, to = self.random.choice(
+            [*((wait.payload["event"], wait.queue) for wait in waits), (self.event_name(), "mail")]
+        )
+        payload = {"n": self.random.choice((1, 1, 2))}
+        ack = self.call("emit", name, payload, to=to)
+        assert getattr(ack, "duplicate", ack) == self.model.emit(name, to, payload)
 
     def message(self):
         choose = self.random.choice
         if self.random.random() < 0.1 and (known := [name for name in self.model.tasks if name.startswith("m-")]):
             return self.model.tasks[choose(known)].sent
         key = choose((None, "a", "a", "b"))
-        options = {"key": key, "if_open": key and choose((None, None, "skip", "replace")), "priority": choose((0, 5))}
+        options = {
+            "key": key,
+            "if_open": key and choose((None, None, "skip", "replace", "unique")),
+            "priority": choose((0, 5)),
+        }
         deadline, payload = self.clock.now + choose((0, 5, 12, 40, 1000, 1000)), {"script": self.script()}
         return Envelope(f"m-{next(self.numbers)}", "agent-a", payload, deadline, choose((1, 3)), **options)
 
@@ -56,6 +75,9 @@ class WaitingWalk(Walk):
                 "call": lambda *scripts: task.call_all([Message("mail", {"script": script}) for script in scripts]),
                 "ask": lambda: [task.ask(PERSON, "Go on?", expires_in=QUESTION_SECONDS)],
                 "sleep": lambda: task.sleep(SLEEP_SECONDS),
+                "wait_for": lambda name: [
+                    {"name": name, "payload": task.wait_for(name, sender=WORKER, expires_in=QUESTION_SECONDS)}
+                ],
                 "once": lambda: task.once(float, drawn),
             }
             return [take[kind](*scripts) for kind, *scripts in payload["script"]]
@@ -94,7 +116,7 @@ class WaitingWalk(Walk):
 
     def step(self):
         steps = [self.receive] * 3 + [self.work] * 9 + [self.wait, self.answer, self.retry] * 2
-        steps += [self.claim, self.cancel_caller, self.reconcile] + [self.cancel] * bool(self.task_ids)
+        steps += [self.claim, self.cancel_caller, self.reconcile, self.emit] + [self.cancel] * bool(self.task_ids)
         steps += [self.resume, self.finish, self.fail, self.release] * bool(self.claims)
         self.random.choice(steps)()
         self.model.move_on()
@@ -102,7 +124,9 @@ class WaitingWalk(Walk):
 
     def check(self):
         """Compare all tasks that were open, or are new."""
-        tasks = self.queues[0].tasks(newest=False, after=self.settled, limit=1000)
+        tasks = [
+            task for task in self.queues[0].tasks(newest=False, after=self.settled, limit=1000) if not task.is_event
+        ]
         assert {task.task_id for task in tasks} >= {task.task_id for task in self.model.open()}
         for task in tasks:
             model = self.task_of(task)

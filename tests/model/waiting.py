@@ -1,12 +1,13 @@
 """The model with steps, questions, keys and retries. Calls and retries are named by their task ids.
 
-A payload has the `script` of its handler: `["call", SCRIPT, …]`, `["ask"]`, `["sleep"]` and `["once"]`.
+A payload has the `script` of its handler: `["call", SCRIPT, …]`, `["ask"]`, `["sleep"]`, `["once"]`, and
+`["wait_for", NAME]`.
 """
 
 from dataclasses import dataclass, field, replace
 from unittest.mock import ANY
 
-from recovery import Envelope, WrongState
+from recovery import Envelope, PayloadCollision, WrongState
 from recovery.testing.evidence import digest
 from tests.model.model import Model, Task
 
@@ -49,6 +50,10 @@ class WaitingTask(Task):
 
 
 class WaitingModel(Model):
+    def __init__(self, now):
+        super().__init__(now)
+        self.events = {}
+
     def open(self):
         return [task for task in self.tasks.values() if task.ended_at is None]
 
@@ -60,12 +65,16 @@ class WaitingModel(Model):
 
     def _add(self, sent, task_id=None, caller=None, available_at=0):
         line, task_id = self.line(sent), task_id or digest([sent.sender, sent.message_id])
-        state = "asked" if sent.queue == PERSON else "blocked" if line else "pending"
+        state = "asked" if sent.queue == PERSON else "blocked" if line or "event" in sent.payload else "pending"
         own = {"task_id": task_id, "received_at": self.now, "caller": caller, "number": len(self.tasks)}
         task = self.tasks[sent.message_id] = WaitingTask(max(self.now, available_at), state, sent=sent, **own)
         blocked = [other for other in line[1:] if not self.is_late(other)]
         if self.is_late(task):
             self.end(task, "expired", "deadline reached")
+        elif (sent.queue, sent.payload.get("event")) in self.events:
+            self.end(task, "done", self.events[sent.queue, sent.payload["event"]])
+        elif sent.if_open == "unique" and (others := [other for other in line if not self.is_late(other)]):
+            self.end(task, "cancelled", f"skipped for the open task {others[0].task_id}")
         elif blocked and sent.if_open == "skip" and not blocked[-1].is_retry:
             reasons = [f"skipped for the blocked task {other.task_id}" for other in blocked if not other.is_retry]
             self.end(task, "cancelled", OneOf(reasons) if blocked[0].is_retry else reasons[0])
@@ -74,12 +83,23 @@ class WaitingModel(Model):
                 self.end(other, "cancelled", f"replaced by task {task_id}")
         return task
 
+    def emit(self, name, queue, payload):
+        """Whether the event is a duplicate."""
+        event = {"name": name, "payload": payload}
+        if (queue, name) in self.events:
+            return self.events[queue, name] == event or PayloadCollision
+        self.events[queue, name] = event
+        for wait in self.open():
+            if (wait.sent.queue, wait.sent.payload.get("event")) == (queue, name) and not self.is_late(wait):
+                self.end(wait, "done", event)
+        return False
+
     def move_on(self):
         """End a transaction: nothing is left suspended without an open call, or blocked without a holder."""
         for task in self.open():
             if task.state == "suspended" and not self.open_calls(task):
                 task.give_back(self.now)
-            elif task.state == "blocked" and self.line(task.sent)[0] is task:
+            elif task.state == "blocked" and task.sent.key and self.line(task.sent)[0] is task:
                 task.state = "pending"
                 if not self.is_late(task):
                     self._retry_calls(task)
@@ -97,6 +117,7 @@ class WaitingModel(Model):
                 if kind != "once":
                     return self._wait(task, kind, scripts)
                 task.steps.append(Step(value=drawn))
+                task.attempts = 1
             step = task.steps[number]
             if any(call.state != "done" for call in step.calls):
                 return self.end(task, "failed", ANY)
@@ -109,12 +130,14 @@ class WaitingModel(Model):
             step.wake_at = self.now + SLEEP_SECONDS
             if step.wake_at >= deadline:
                 return self.end(task, "failed", ANY)
-        elif kind == "ask":
-            scripts, deadline = [[]], min(deadline, self.now + QUESTION_SECONDS)
+        elif kind in ("ask", "wait_for"):
+            scripts, deadline = scripts or [[]], min(deadline, self.now + QUESTION_SECONDS)
         task.steps.append(step)
         for item, script in enumerate(scripts):
             name = digest([WORKER, f"recovery:call:{task.task_id}:{len(task.steps)}:{item}"])
             sent = Envelope(name, WORKER, {"script": script}, deadline, queue=PERSON if kind == "ask" else "mail")
+            if kind == "wait_for":
+                sent = replace(sent, payload={"event": script}, queue=task.sent.queue)
             step.calls.append(self._add(sent, name, task))
         task.give_back(step.wake_at or self.now)
         task.state, task.attempts, task.resumable = "suspended" if step.calls else "pending", 0, set()

@@ -115,3 +115,25 @@ def test_12_7_two_holders_send_to_each_others_key(queue, open_queue, engine, riv
     for _ in range(15):
         rival.at_once(*(partial(finish, claim) for claim in queue.claim_batch("w", 2)))
     assert states(queue) == ["done"] * 30 + ["pending"] * 2
+
+
+@pytest.mark.parametrize("rounds", [5, pytest.param(100, marks=pytest.mark.proof)])
+def test_12_11_a_task_is_claimed_or_replaced_and_never_both(open_queue, other, rival, clock, rounds):
+    queue = open_queue(principal="agent-a")
+
+    def debounce():
+        return queue.send("default", {}, key="k", if_open="debounce", delay=1).task_id
+
+    for _ in range(rounds):
+        first = debounce()
+        clock.advance(1)
+        last, claim = rival.at_once(debounce, lambda: other.claim("w"))
+        expected = ["running", "blocked"] if claim else ["cancelled", "pending"]
+        assert [queue.task(task_id).state for task_id in (first, last)] == expected
+        assert all(map(queue.cancel, [first, last] if claim else [last]))
+
+
+def test_12_10_of_two_unique_messages_at_once_one_is_skipped(queue, other, race):
+    first, second = (envelope(name, key="k", if_open="unique") for name in "ab")
+    race(lambda mine: mine.receive(first, AUTH), lambda: other.receive(second, AUTH))
+    assert [task.state for task in queue.tasks(newest=False)] == ["pending", "cancelled"]

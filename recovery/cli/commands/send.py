@@ -72,7 +72,7 @@ Continued = Annotated[
     typer.Option("--continue", metavar="TASK", help="Send TEXT to the conversation in which an agent did this task."),
 ]
 Key = Annotated[str | None, typer.Option("--key", metavar="KEY", help=OPTIONS["key"].description)]
-IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="skip|replace", help=OPTIONS["if_open"].description)]
+IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="MODE", help=OPTIONS["if_open"].description)]
 Attempts = Annotated[int | None, typer.Option(metavar="NUMBER", help="How often each task is tried.  [default: 3]")]
 Priority = Annotated[
     int | None, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher ones come first.  [default: 0]")

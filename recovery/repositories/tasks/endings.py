@@ -1,4 +1,4 @@
-"""How attempts and tasks end. Every open task ends in `end`, except a blocked one that `if_open` replaces."""
+"""How attempts and tasks end. Every open task ends in `end`, except one that `if_open` replaces."""
 
 from __future__ import annotations
 

@@ -15,7 +15,8 @@ from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.workflows.events import arrival, awaited_ids
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.keys import SEPARATOR, KeyRepository, Start
+from recovery.repositories.keys import SEPARATOR, KeyRepository
+from recovery.repositories.lines import Start
 from recovery.repositories.rows import NumberedRow
 
 

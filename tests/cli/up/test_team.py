@@ -177,7 +177,7 @@ def test_a_table_of_limits_is_checked_and_a_worker_may_still_be_named_limit(comm
     monkeypatch.chdir(command.folder)
     Path("t.toml").write_text('serve = false\n[limit]\nhandler = "h:run"\n')
     team = enter_team("t.toml", {"url": "sqlite:///t.db"})
-    assert (team.mistakes, [member.options.handler for member in team.members]) == ([], ["h:run"])
+    assert (team.mistakes, [member.options.handler for member in team.members]) == ([], [["h:run"]])
 
 
 def test_a_missing_default_database_says_how_to_name_another(command):

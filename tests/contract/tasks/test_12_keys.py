@@ -199,3 +199,80 @@ def test_a_task_without_a_key_costs_no_statement_for_keys(own_queue, engine):
     own_queue.receive(envelope(), AUTH)
     own_queue.finish(own_queue.claim("w"), 1)
     assert statements and not [text for text in statements if "task_keys" in text]
+
+
+def test_12_10_unique_skips_for_any_open_task_of_the_sender(queue, clock):
+    queue.receive(envelope("theirs", sender="agent-b", key="k"), AUTH_B)
+    first = send(queue, "a", if_open="unique", expires_in=100)
+    skipped = [send(queue, "while blocked", if_open="unique")]
+    queue.finish(queue.claim("w"), 1)
+    skipped.append(send(queue, "while pending", if_open="unique"))
+    claim = queue.claim("w")
+    skipped.append(send(queue, "while running", if_open="unique", parent=claim))
+    assert {queue.task(task_id).reason for task_id in skipped} == {f"skipped for the open task {first}"}
+    clock.advance(100)
+    send(queue, "after its deadline", if_open="unique")
+    assert claimable(queue) == ["after its deadline"]
+
+
+def test_12_10_unique_counts_a_retry_and_its_own_batch_but_not_the_task_that_ends(queue):
+    again = Message("default", {}, key="k", if_open="unique")
+    first, _ = queue.send_all([again] * 2)
+    queue.cancel(first.task_id)
+    queue.retry(first.task_id)
+    queue.send(again)
+    assert states(queue) == ["cancelled", "cancelled", "pending", "cancelled"]
+    queue.finish(queue.claim("w"), 1, then=[again] * 2)
+    assert states(queue)[4:] == ["pending", "cancelled"]
+
+
+def debounce(queue, name):
+    return send(queue, name, if_open="debounce", delay=5)
+
+
+def test_12_11_only_the_last_of_a_burst_runs(queue, clock):
+    task_ids = []
+    for number in range(10):
+        task_ids.append(debounce(queue, f"v{number}"))
+        clock.advance(4)
+        assert claimable(queue) == []
+    debounce(queue, "v0")  # A duplicate has no effect.
+    clock.advance(1)
+    assert (claimable(queue), queue.task(task_ids[0]).reason) == (["v9"], f"replaced by task {task_ids[1]}")
+    assert (states(queue), len(queue.replies())) == (["cancelled"] * 9 + ["running"], 9)
+
+
+def test_12_11_a_batch_is_a_burst(queue, clock):
+    queue.send_all([Message("default", {}, message_id=name, key="k", if_open="debounce", delay=5) for name in "abc"])
+    clock.advance(5)
+    assert (claimable(queue), states(queue)) == (["c"], ["cancelled", "cancelled", "running"])
+
+
+def test_12_11_a_steady_stream_waits_for_ten_delays(queue, clock):
+    ran = []
+    for second in range(105):
+        debounce(queue, f"at {second}")
+        if claim := queue.claim("w"):
+            ran.append(claim.message_id)
+            queue.finish(claim, 1)
+        clock.advance(1)
+    assert ran == ["at 50", "at 101"]
+
+
+def test_12_11_work_that_has_begun_and_other_senders_are_spared(queue, clock):
+    first = send(queue, "begun")
+    queue.fail(queue.claim("w"), "not yet")
+    queue.receive(envelope("theirs", sender="agent-b", key="k"), AUTH_B)
+    for name in "ab":
+        debounce(queue, name)
+    assert states(queue) == ["pending", "blocked", "cancelled", "blocked"]
+    queue.cancel(first)
+    queue.retry(first)
+    debounce(queue, "c")
+    assert states(queue) == ["cancelled", "pending", "cancelled", "cancelled", "blocked", "blocked"]
+
+
+@pytest.mark.parametrize("times", [{}, {"delay": 0}, {"run_at": 2000}])
+def test_12_11_debounce_needs_a_delay(queue, times):
+    with pytest.raises(InvalidEnvelope, match="needs a delay"):
+        send(queue, "a", if_open="debounce", **times)
