@@ -44,15 +44,17 @@ from recovery.testing import History
 from recovery.testing.recording import RecordedQueue, RecordedReceiver
 
 from .faults import FaultLog, exit_at_a_commit, shift_clock
+from .limits import Limits
 
 SENDER = "torture"
 AUTH = AuthContext(SENDER)
 PERSON = "boss"
 REQUESTS = "commands"
 """The queue whose tasks may take steps."""
-QUEUES = ("default", "shared")
-COMMAND_QUEUES = ("shared", REQUESTS)
-"""Those of `recovery work`. It competes with the hand-written workers for one of them."""
+LIMITS = Limits("limited", per_second=10, running=2)
+QUEUES = ("default", "shared", LIMITS.queue)
+COMMAND_QUEUES = ("shared", LIMITS.queue, REQUESTS)
+"""Those of `recovery work`. It competes with the hand-written workers for two of them."""
 LEASE_SECONDS = 1.0
 SETTINGS: dict[str, Any] = {
     "allowed_sources": {SENDER},
@@ -104,7 +106,7 @@ def send(actor: Actor) -> None:
     if number % 20 == 0:
         while backlog(queue.queue) > OPEN_MAX:
             time.sleep(0.2)
-    envelope = message(f"{actor.name}:{number}", chance, chance.choice(("default", *QUEUES, REQUESTS)))
+    envelope = message(f"{actor.name}:{number}", chance, chance.choices((*QUEUES, REQUESTS), (4, 2, 1, 2))[0])
     ack = until_answered(queue.receive, envelope, AUTH)
     habit = chance.random()
     if habit < 0.1:

@@ -15,15 +15,17 @@ from multiprocessing.connection import Listener
 from multiprocessing.context import ForkProcess
 from multiprocessing.sharedctypes import RawValue
 from pathlib import Path
+from typing import Any
 
-from recovery import RecoveryError, WrongState
+from recovery import Queue, RecoveryError, WrongState
 from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 from recovery.testing import History, Place, Verdict, Violation, check, in_folder, read_histories
 from recovery.testing.recording import RecordedQueue
+from recovery.testing.tables import read_queue
 
 from ..harness.databases import Database, Tables
 from ..harness.measure import say
-from . import actors, commands
+from . import actors, commands, limits
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
 from .proxy import losing_answers
 
@@ -62,6 +64,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
     with database.new_tables() as tables:
         with tables.begin() as connection:
             connection.exec_driver_sql(f"CREATE TABLE {tables.prefix}applied (reply_id TEXT NOT NULL)")
+        _set_limits(tables, rate=f"{actors.LIMITS.per_second}/second", running=actors.LIMITS.running, fair=True)
         possible = {
             "status": partial(_print_status, tables),
             "terminate": None if database.is_sqlite else partial(terminate_sessions, tables),
@@ -77,13 +80,21 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
             plan = actors.Plan(url, tables.prefix, folder, seed, listener, tables.folder, log)
             Company(plan, causes).run(timetable(seed, seconds, ["kill", "stop", *causes]), seconds, has_begun)
         say("Finishing the remaining work, then checking")
-        problems = [*drain(tables, folder), *_failed_processes(folder)]
-        place, operations = Place(tables.url, tables.prefix), read_histories(in_folder(folder))
+        place = Place(tables.url, tables.prefix)
+        actors.until_answered(_set_limits, tables)  # Nobody claims now, and the rest need not wait for the rate.
+        problems = [*limits.violations(read_queue(place), actors.LIMITS), *drain(tables, folder)]
+        problems += _failed_processes(folder)
+        operations = read_histories(in_folder(folder))
         verdict = check(operations, place, place, own_effects=f"{tables.prefix}applied", drained=True)
     if not verdict.evidence.queue.tasks:
         problems.append(Violation("actors go on", "database", "nothing was stored at all"))
     backend = "sqlite" if database.is_sqlite else "postgresql"
     return Outcome(backend, seconds, seed, log.read(), verdict, [*verdict.violations, *problems])
+
+
+def _set_limits(tables: Tables, **values: Any) -> None:
+    with Queue.open(tables.url, table_prefix=tables.prefix) as queue:
+        queue.limit(actors.LIMITS.queue, **values)
 
 
 def _failed_processes(folder: Path) -> Iterator[Violation]:

@@ -4,6 +4,7 @@
 100,000) of a higher priority are delayed until tomorrow; the baseline has none. `snapshot`: a report has kept its
 snapshot while 0.6 times as many tasks passed; the baseline has no report. `outage`: every handler raises `Later`; in
 the baseline all succeed. `network`: a proxy delays each round trip by 2 ms; in the baseline it only passes them on.
+`limited`: the queue has a rate and a cap that are too high to hold a task back; the baseline has no limits.
 
 The ratio is the median of the turns' own ratios, so it need not equal the quotient of the two rates. The other columns
 are those of `contention`.
@@ -16,6 +17,10 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 import sqlalchemy as sa
+
+from recovery import Queue
+from recovery.model.messages import DEFAULT_QUEUE
+from recovery.model.queue_limits import RUNNING_MAX
 
 from ...harness import rows, server
 from ...harness.databases import DAY_SECONDS, Database, Tables
@@ -77,6 +82,13 @@ def _outage(database: Database, _: Sizes, baseline: Tables, stack: ExitStack) ->
     return Side(baseline), Side(stack.enter_context(database.new_tables()), handler="later")
 
 
+def _limited(database: Database, _: Sizes, baseline: Tables, stack: ExitStack) -> tuple[Side, Side]:
+    tables = stack.enter_context(database.new_tables())
+    with Queue.open(tables.url, table_prefix=tables.prefix) as queue:
+        queue.limit(DEFAULT_QUEUE, rate="1000000/second", running=RUNNING_MAX)
+    return Side(baseline), Side(tables)
+
+
 def _network(database: Database, _: Sizes, baseline: Tables, stack: ExitStack) -> tuple[Side, Side]:
     tables = stack.enter_context(database.new_tables())
     near, far = stack.enter_context(relaying(baseline)), stack.enter_context(relaying(tables, DELAY_SECONDS))
@@ -89,6 +101,7 @@ SHAPES: dict[str, Callable[[Database, Sizes, Tables, ExitStack], tuple[Side, Sid
     "snapshot": _snapshot,
     "outage": _outage,
     "network": _network,
+    "limited": _limited,
 }
 
 

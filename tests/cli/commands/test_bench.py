@@ -201,7 +201,7 @@ def test_contention_reports_what_the_server_has_seen(backend, empty_url, capsys)
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("shape", ["queues", "delayed", "snapshot", "outage", "network"])
+@pytest.mark.parametrize("shape", ["queues", "delayed", "snapshot", "outage", "network", "limited"])
 def test_each_shape_is_compared_with_its_baseline(shape, backend, empty_url, capsys):
     """A snapshot really keeps the dead rows of the tasks that have passed."""
     arguments = ["contention", "--shape", shape, "--url", empty_url, "--tasks", "20", "--rows", "1000"]
