@@ -29,6 +29,10 @@ def post(api, hook, body=PULL, delivery="d-1", event="pull_request", age_minutes
     if hook.kind == "github":
         signature = hmac.new(hook.secret.encode(), data, "sha256").hexdigest()
         headers = {"X-GitHub-Delivery": delivery, "X-GitHub-Event": event, "X-Hub-Signature-256": f"sha256={signature}"}
+    elif hook.kind == "stripe":
+        at = int(datetime.now(UTC).timestamp()) - 60 * age_minutes
+        signature = hmac.new(hook.secret.encode(), b"%d.%b" % (at, data), "sha256").hexdigest()
+        headers = {"Stripe-Signature": changes.pop("form", "t={at},v1={signature}").format(at=at, signature=signature)}
     else:
         at = datetime.now(UTC) - timedelta(minutes=age_minutes)
         signature = standardwebhooks.Webhook(hook.secret).sign(delivery, at, data)
@@ -43,6 +47,10 @@ def github(queue, **options):
 
 def standard(queue, **options):
     return queue.create_webhook("events", kind="standard", to="review", **options)
+
+
+def stripe(queue, **options):
+    return queue.create_webhook("shop", kind="stripe", to="review", replace=True, secret="whsec_s3cr3t", **options)
 
 
 def refused(queue):

@@ -52,4 +52,5 @@ def test_17_2_and_17_4_eight_processes_keep_the_limits(command, database_url):
     assert list(violations(rows, LIMITS)) == []
     assert len(list(violations(rows, LIMITS._replace(per_second=1, running=0)))) == 2
     busy = starts(rows, LIMITS.queue)[LIMITS.per_second : 290]  # After the saved starts, and while there is work.
-    print(f"{(len(busy) - 1) / (busy[-1].began_at - busy[0].began_at) / LIMITS.per_second:.2f} of the rate")
+    share = (len(busy) - 1) / (busy[-1].began_at - busy[0].began_at) / LIMITS.per_second
+    print(f"{share:.2f} of the rate")  # noqa: T201 - for `pytest -s`: speed depends on the machine, so it is not asserted

@@ -28,7 +28,9 @@ def loose_ends(team: TeamFile) -> Iterator[str]:
             yield f"{member.place}: No worker in this file works on {source.name!r}."
         if isinstance(source, WebhookOptions) and not team.of(ServeOptions):
             yield f"{member.place}: With `serve = false`, nothing in this file receives its deliveries."
-    senders = {worker.principal for worker in workers} | {member.name for member in team.of(WebhookOptions)}
+    senders = {worker.principal for worker in workers} | {
+        hook.name for hook in team.of(WebhookOptions) if not hook.options.emit
+    }
     for schedule in team.of(ScheduleOptions):
         senders |= {schedule.options.principal, schedule.options.reply_to}
     for dispatcher in team.of(DeliverOptions):

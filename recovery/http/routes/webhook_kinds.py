@@ -1,4 +1,4 @@
-"""How GitHub and the senders of Standard Webhooks sign a delivery, and what it says."""
+"""How GitHub, Stripe and the senders of Standard Webhooks sign a delivery, and what it says."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import json
 import math
 import time
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
@@ -19,13 +20,12 @@ from starlette.responses import Response
 from recovery.http.problems import Answer, Problem
 from recovery.http.requests import parse_json, read_body, stream_body, too_large
 from recovery.model.access.signing import standard_key
-from recovery.model.access.title_templates import title_of
-from recovery.model.access.webhooks import GITHUB, STANDARD, Event, Webhook, only_fields, takes_event
+from recovery.model.access.webhooks import GITHUB, STANDARD, STRIPE, Event, Webhook, takes_event
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.validation import checked_text
+from recovery.model.validation import checked_text, is_text_key
 
 GITHUB_BYTES_MAX: Final = 25 * 1024 * 1024
-"""GitHub sends nothing larger. Up to this size, signatures of both kinds are checked."""
+"""GitHub sends nothing larger. Up to this size, signatures of all kinds are checked."""
 FORM_START: Final = b"payload="
 MCP_HEADER: Final = "X-MCP-Subscription-Id"
 DISPATCH_FIELDS: Final = {
@@ -34,6 +34,7 @@ DISPATCH_FIELDS: Final = {
 }
 """Events that ask for the same thing again and again, with no id or time in the body, and the fields that mark them."""
 STANDARD_HEADERS: Final = ("webhook-id", "webhook-timestamp", "webhook-signature")
+STRIPE_HEADER: Final = "Stripe-Signature"
 TOLERANCE_SECONDS: Final = 300
 UNTIMELY: Final = (
     "The signature is right, but its time is more than 5 minutes {side} the service's clock. "
@@ -44,14 +45,19 @@ UNTIMELY: Final = (
 class Incoming(ABC):
     """One request to a webhook. At most `bytes_max` of its body are kept in memory."""
 
-    id_header: str
+    signature_headers: tuple[str, ...]
+    delivery_id = ""
+    """The sender's id for the delivery, as soon as it is known."""
     untimely: Problem | None = None
     """Set by `signed_body` if the signature is right but its time is not, so that the delivery may be a replay."""
 
     def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
         assert webhook.secret
         self.webhook, self._secret, self._request, self._bytes_max = webhook, webhook.secret, request, bytes_max
-        self.delivery_id = request.headers.get(self.id_header, "")
+
+    def looks_like_delivery(self) -> bool:
+        """Whether a wrong signature is worth a warning."""
+        return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
         """Return the answer to a request that is no delivery and needs no signature, if this is one."""
@@ -79,11 +85,27 @@ class Incoming(ABC):
         if len(data) > self._bytes_max:
             raise too_large(self._bytes_max)
 
+    def _check_time(self, signed_at: int, arrived_at: float) -> None:
+        if abs(signed_at - arrived_at) > TOLERANCE_SECONDS:
+            self.untimely = Problem(401, UNTIMELY.format(side="behind" if signed_at < arrived_at else "ahead of"))
+
+    def _wrong_signature(self, sentence: str) -> Problem:
+        """Return the problem for a signature that does not match. If it is of another kind, that is the mistake."""
+        kinds = [name for name, kind in KINDS.items() if any(map(self._request.headers.get, kind.signature_headers))]
+        if kinds and self.webhook.kind not in kinds:
+            sentence = f"This has the signature of another kind of webhook. Create the webhook with --kind {kinds[0]}."
+        return Problem(401, sentence)
+
 
 class FromGitHub(Incoming):
     """GitHub signs the body alone, so the body says whether a delivery can be new, and how it is encoded."""
 
     id_header = "X-GitHub-Delivery"
+    signature_headers = ("X-Hub-Signature-256",)
+
+    def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
+        super().__init__(webhook, request, bytes_max)
+        self.delivery_id = request.headers.get(self.id_header, "")
 
     async def signed_body(self) -> bytes:
         signature = hmac.new(self._secret.encode(), digestmod="sha256")
@@ -92,9 +114,7 @@ class FromGitHub(Incoming):
         if hmac.compare_digest(claimed.encode(), f"sha256={signature.hexdigest()}".encode()):
             return data
         self._check_size(data)
-        if not claimed and any(name in self._request.headers for name in ("webhook-signature", "svix-signature")):
-            raise Problem(401, "This is signed as a Standard Webhook. Create the webhook with --kind standard.")
-        raise Problem(401, "X-Hub-Signature-256 is missing or wrong. Give GitHub the secret of this webhook.")
+        raise self._wrong_signature("X-Hub-Signature-256 is missing or wrong. Give GitHub the secret of this webhook.")
 
     def event(self, data: bytes) -> Event | Response:
         name = self._request.headers.get("X-GitHub-Event")
@@ -111,14 +131,14 @@ class FromGitHub(Incoming):
         # The name of the event is not signed, so it alone must not lift the guard against replays.
         is_dispatch = name in DISPATCH_FIELDS and isinstance(body, dict) and DISPATCH_FIELDS[name] <= body.keys()
         digest = hashlib.sha256(data).hexdigest() + (f"/{delivery_id}" if is_dispatch else "")
-        digest, title = digest, title_of(self.webhook.title, body)
-        return Event(delivery_id, name, only_fields(body, self.webhook.fields), digest, title=title)
+        return Event(delivery_id, name, body, digest, self.webhook.fields)
 
 
 class FromStandard(Incoming):
     """Standard Webhooks, and MCP Events, which are a profile of them."""
 
     id_header = "webhook-id"
+    signature_headers = ("webhook-signature", "svix-signature")
 
     def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
         super().__init__(webhook, request, bytes_max)
@@ -138,8 +158,7 @@ class FromStandard(Incoming):
         if not all(self._signing.values()):
             await read_body(self._request, self._bytes_max)
             names = ", ".join(STANDARD_HEADERS)
-            remedy = "For GitHub, create the webhook with --kind github."
-            raise Problem(401, f"A delivery needs the headers {names}, or the same with svix-. {remedy}")
+            raise self._wrong_signature(f"A delivery needs the headers {names}, or the same with svix-.")
         signed_at = _seconds(self._signing["webhook-timestamp"])
         now = time.time()
         signature = hmac.new(standard_key(self._secret), f"{self.delivery_id}.{signed_at}.".encode(), "sha256")
@@ -149,8 +168,7 @@ class FromStandard(Incoming):
             self._check_size(data)
             remedy = "Sign with the secret of this webhook, and the time in seconds since 1970."
             raise Problem(401, f"No matching signature found. {remedy}")
-        if abs(signed_at - now) > TOLERANCE_SECONDS:
-            self.untimely = Problem(401, UNTIMELY.format(side="behind" if signed_at < now else "ahead of"))
+        self._check_time(signed_at, now)
         return data
 
     def event(self, data: bytes) -> Event | Response:
@@ -169,10 +187,46 @@ class FromStandard(Incoming):
             return _ignored()
         delivery_id = checked_text(self.delivery_id, self.id_header)
         digest = content_hash(json.dumps([delivery_id, content], sort_keys=True))
-        return Event(delivery_id, name, only_fields(body, fields), digest, title=title_of(self.webhook.title, body))
+        return Event(delivery_id, name, body, digest, fields)
 
 
-KINDS: Final[dict[str, type[Incoming]]] = {GITHUB: FromGitHub, STANDARD: FromStandard}
+class FromStripe(Incoming):
+    """Stripe signs a time and the body, and only the body has the id and the name of the event."""
+
+    signature_headers = (STRIPE_HEADER,)
+
+    def looks_like_delivery(self) -> bool:
+        return STRIPE_HEADER in self._request.headers
+
+    async def signed_body(self) -> bytes:
+        """The header is like `t=1700000000,v1=…`, with one `v1` for each active secret. Other schemes do not count."""
+        items = [item.strip().partition("=") for item in self._request.headers.get(STRIPE_HEADER, "").split(",")]
+        signed_at = _seconds(next((value for name, _, value in items if name == "t"), ""))
+        now = time.time()
+        signature = hmac.new(self._secret.encode(), f"{signed_at}.".encode(), "sha256")
+        data = await self._read_into(signature)
+        expected, claimed = signature.hexdigest().encode(), [value for name, _, value in items if name == "v1"]
+        if signed_at is None or not any(hmac.compare_digest(value.encode(), expected) for value in claimed):
+            self._check_size(data)
+            remedy = "Give the webhook the signing secret that Stripe shows for this endpoint."
+            raise self._wrong_signature(f"{STRIPE_HEADER} is missing or wrong. {remedy}")
+        self._check_time(signed_at, now)
+        with suppress(Problem):  # A refusal needs the id even if it comes before `event`, as in an outage.
+            if is_text_key(event_id := _text(parse_json(data), "id")):
+                self.delivery_id = event_id
+        return data
+
+    def event(self, data: bytes) -> Event | Response:
+        self._check_size(data)
+        body = parse_json(data)
+        if not takes_event(self.webhook, name := _text(body, "type")):
+            return _ignored()
+        # The id alone marks a duplicate: it is signed, and `pending_webhooks` can differ between two attempts.
+        delivery_id = checked_text(self.delivery_id, "id")
+        return Event(delivery_id, name, body, f"id/{delivery_id}", self.webhook.fields)
+
+
+KINDS: Final[dict[str, type[Incoming]]] = {GITHUB: FromGitHub, STANDARD: FromStandard, STRIPE: FromStripe}
 
 
 def _seconds(text: str) -> int | None:

@@ -21,6 +21,7 @@ from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 BODY_FACTOR: Final = 4
 """How much larger than a payload a body may be: form encoding can triple it."""
 LESS: Final = "Keep less of each body, with the webhook's option --field."
+TOO_NEW: Final = "The webhook %r needs a newer release, so a delivery was not stored. Upgrade this service."
 UNCONFIRMED: Final = "The webhook %r has refused the delivery %.130r without confirming its signature: %s"
 
 
@@ -53,13 +54,16 @@ class WebhookApi:
             if name not in self._last_read:
                 raise
             webhook, outage = self._last_read[name], error
+        if webhook.kind not in KINDS:
+            logger.warning(TOO_NEW, name)
+            raise Problem(503, TOO_NEW % name)
         incoming = KINDS[webhook.kind](webhook, request, BODY_FACTOR * self._runtime.settings.json_bytes_max)
         if handshake := incoming.handshake():
             return handshake
         try:
             data = await incoming.signed_body()
         except Problem as refusal:
-            if incoming.delivery_id:  # Anybody can send this, so it stays out of the database.
+            if incoming.looks_like_delivery():  # Anybody can send this, so it stays out of the database.
                 logger.warning(UNCONFIRMED, name, incoming.delivery_id, refusal.detail)
             raise outage or refusal from None  # The secret may have changed.
         try:

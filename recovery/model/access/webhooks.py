@@ -9,18 +9,24 @@ from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.access.rates import checked_rate
-from recovery.model.access.signing import checked_secret
-from recovery.model.access.title_templates import checked_template
+from recovery.model.access.signing import PREFIX, checked_secret, new_secret
+from recovery.model.access.templates import checked_key_template, checked_template, text_key_of, title_of
 from recovery.model.fields import one_of
 from recovery.model.options import OPTIONS
 from recovery.model.validation import checked_names, checked_text, encoded_json
 
 GITHUB: Final = "github"
 STANDARD: Final = "standard"
+STRIPE: Final = "stripe"
 PATH_PREFIX: Final = "/hooks/"
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,59}")
 PROMPT_BYTES_MAX: Final = 65_536
 LIMITS: Final = ("budget_usd", "expires_in")
+TASK_OPTIONS: Final = ("title", "key", *LIMITS)
+STRIPE_SECRET: Final = (
+    f"secret must be the signing secret that Stripe shows for this endpoint, which begins with {PREFIX}. "
+    "Give it with secret= or --secret-file."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +40,7 @@ class RefusedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """An address of the service at which signed deliveries become tasks of the queue `to`, sent by `name`.
+    """An address of the service at which signed deliveries become tasks or events of the queue `to`, from `name`.
 
     `Queue.create_webhook` describes the options, and is the only method that returns the `secret`. `refused` has the
     refused deliveries of the last 3 days, the newest first.
@@ -52,6 +58,8 @@ class Webhook:
     budget_usd: float | None = field(default=None, kw_only=True)
     expires_in: float | None = field(default=None, kw_only=True)
     title: str | None = field(default=None, kw_only=True)
+    key: str | None = field(default=None, kw_only=True)
+    emit: str | None = field(default=None, kw_only=True)
 
     @property
     def path(self) -> str:
@@ -61,13 +69,14 @@ class Webhook:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """What a signed delivery says. Deliveries with the same `digest` are duplicates."""
+    """What a signed delivery says. `body` is all of it. Deliveries with the same `digest` are duplicates."""
 
     delivery_id: str
     name: str | None
     body: Any = field(repr=False)
     digest: str
-    title: str | None = field(default=None, repr=False, kw_only=True)
+    fields: Sequence[str]
+    """The parts of the body that the payload keeps. Without any, it keeps all."""
 
 
 def checked_webhook(webhook: Webhook) -> Webhook:
@@ -75,25 +84,47 @@ def checked_webhook(webhook: Webhook) -> Webhook:
     if not NAME.fullmatch(checked_text(webhook.name, "name")):
         rule = "up to 60 letters, digits, dots, dashes and underscores, and begin with a letter or a digit"
         raise InvalidEnvelope(f"name is a part of a URL: it must have {rule}.", field="name", limit=60)
-    one_of((GITHUB, STANDARD)).check(webhook.kind, "kind")
+    one_of((GITHUB, STANDARD, STRIPE)).check(webhook.kind, "kind")
     checked_text(webhook.to, "to")
     checked_rate(webhook.rate)
     if webhook.prompt is not None and type(webhook.prompt) is not str:
         raise InvalidEnvelope("prompt must be a str.", field="prompt")
     encoded_json(webhook.prompt, "prompt", PROMPT_BYTES_MAX)
+    if webhook.emit is not None:
+        checked_key_template(webhook.emit, "emit")
+        if option := next((name for name in TASK_OPTIONS if getattr(webhook, name) is not None), None):
+            fault = f"{option} applies to tasks, and a webhook with emit makes none."
+            raise InvalidEnvelope(f"{fault} Leave out {option}, or create a second webhook for tasks.", field=option)
     if webhook.title is not None:
-        checked_template(webhook.title)
+        checked_template(webhook.title, "title")
+    if webhook.key is not None:
+        checked_key_template(webhook.key, "key")
     if webhook.secret is not None:
         checked_secret(webhook.secret, is_standard=webhook.kind == STANDARD)
+        if webhook.kind == STRIPE and not re.fullmatch(rf"{PREFIX}\S+", webhook.secret):
+            raise InvalidEnvelope(STRIPE_SECRET, field="secret")
     limits = {name: OPTIONS[name].rule.check(value, name) for name, value in limits_of(webhook).items()}
     return replace(
         webhook, events=_dotted(webhook.events, "events"), fields=_dotted(webhook.fields, "fields"), **limits
     )
 
 
+def default_secret(kind: str, replaced: Webhook | None) -> str | None:
+    """Return the secret for a webhook that was given none. Raises InvalidEnvelope if only its sender can make one."""
+    if kind == STRIPE and (replaced is None or replaced.kind != STRIPE):
+        raise InvalidEnvelope(STRIPE_SECRET, field="secret")
+    return new_secret() if replaced is None else replaced.secret
+
+
 def limits_of(webhook: Webhook) -> dict[str, Any]:
     """Return the options that limit each of its tasks, as far as it sets them."""
     return {name: value for name in LIMITS if (value := getattr(webhook, name)) is not None}
+
+
+def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
+    """Return the options of a delivery's task. Raises InvalidEnvelope if its body gives no key."""
+    key = None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
+    return limits_of(webhook) | {"title": title_of(webhook.title, event.body), "key": key}
 
 
 def _dotted(names: Sequence[str], option: str) -> tuple[str, ...]:
@@ -126,5 +157,6 @@ def only_fields(value: Any, paths: Sequence[str]) -> Any:
 
 
 def payload_of(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Return a task's payload. The body has a field of its own, so that it cannot pose as the operator's prompt."""
-    return {"event": event.name, "body": event.body} | ({"prompt": webhook.prompt} if webhook.prompt else {})
+    """Return a delivery's payload. The body has a field of its own, so that it cannot pose as the operator's prompt."""
+    body = only_fields(event.body, event.fields)
+    return {"event": event.name, "body": body} | ({"prompt": webhook.prompt} if webhook.prompt else {})

@@ -8,29 +8,38 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.errors import InvalidEnvelope, Unauthorized
-from recovery.model.access.signing import new_secret
+from recovery.errors import InvalidEnvelope, PayloadCollision, Unauthorized
+from recovery.model.access.templates import text_key_of
 from recovery.model.access.webhooks import (
     LIMITS,
     Event,
     RefusedDelivery,
     Webhook,
     checked_webhook,
+    default_secret,
     limits_of,
     payload_of,
+    task_options,
 )
 from recovery.model.encoding.canonical import content_hash, task_id
 from recovery.model.inputs.messages import STORED, own_message
 from recovery.model.messages import Ack
 from recovery.model.validation import KEY_BYTES_MAX, checked_text, safe_text
+from recovery.model.workflows.events import event_message
 from recovery.repositories.access.rates import RateRepository
 from recovery.repositories.access.tokens import TokenRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import Row
+from recovery.repositories.workflows.events import EventRepository
 from recovery.storage.clock import NOW, NOW_ONCE
 
 OPTIONS: Final = ("kind", "to", "events", "fields", "prompt", "rate", "title")
+BINDING_OPTIONS: Final = ("key", "emit")
+"""Options that no service may ignore. Each that is set is added to the stored kind, as in `github+key`.
+
+Every release ignores an option that it does not know, but stores no delivery for a kind that it does not know.
+"""
 REFUSAL_SECONDS: Final = 259_200.0
 """3 days: GitHub can redeliver for that long."""
 REFUSALS_MAX: Final = 1_000
@@ -67,8 +76,8 @@ class WebhookRepository(Repository):
             sentence = f"There is already a webhook {name!r}. Choose another name, or use the option replace."
             raise InvalidEnvelope(sentence, field="name")
         if webhook.secret is None:
-            webhook = checked_webhook(replace(webhook, secret=existing.secret if existing else new_secret()))
-        options = json.dumps({option: getattr(webhook, option) for option in OPTIONS} | limits_of(webhook))
+            webhook = checked_webhook(replace(webhook, secret=default_secret(webhook.kind, existing)))
+        options = _encoded_options(webhook)
         self.replace_row(self.tables.webhooks, "name", {"name": name, "secret": webhook.secret, "options": options})
         return webhook
 
@@ -92,15 +101,16 @@ class WebhookRepository(Repository):
         return existed
 
     def receive(self, webhook: Webhook, event: Event) -> Ack:
-        """Store a delivery as a task. A duplicate uses none of the rate, or whoever replays one could use it up."""
+        """Store a delivery as a task or an event. A duplicate uses none of the rate, or replays could use it up."""
         if not self._lock(webhook.name):
             raise Unauthorized("This webhook was removed.")
-        digests, inbox, refusals = self.tables.webhook_digests, self.tables.inbox, self.tables.webhook_refusals
         digest = content_hash(f"{webhook.name}/{event.digest}")
-        stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
-        first = self.execute(stored.where(digests.c.digest == digest)).scalar()
-        ack = self._store(webhook, event, digest) if first is None else Ack(STORED, first, duplicate=True)
-        if ack.task_id == task_id(webhook.name, event.delivery_id):
+        if (first := self._stored_under(digest)) is None:
+            ack = self._store_task(webhook, event, digest) if webhook.emit is None else self._emit(webhook, event)
+        else:
+            ack = Ack(STORED, first, duplicate=True)
+        if first in (None, task_id(webhook.name, event.delivery_id)):
+            refusals = self.tables.webhook_refusals
             is_it = (refusals.c.name == webhook.name) & (refusals.c.delivery_id == event.delivery_id)
             self.execute(sa.delete(refusals).where(is_it))
         else:
@@ -111,32 +121,59 @@ class WebhookRepository(Repository):
             self.note_refusal(webhook.name, event.delivery_id, reason, unless_stored=True, share=REPLAYS_SHARE)
         return ack
 
-    def _store(self, webhook: Webhook, event: Event, digest: str) -> Ack:
-        webhooks, inbox = self.tables.webhooks, self.tables.inbox
-        if webhook.rate is not None:
-            RateRepository(self.unit).use(webhooks, webhooks.c.name == webhook.name, webhook.rate, 1)
+    def _store_task(self, webhook: Webhook, event: Event, digest: str) -> Ack:
+        options = task_options(webhook, event)
+        self._use_rate(webhook)
         as_sender = replace(self.settings, principal=webhook.name)
-        message = own_message(
-            webhook.to,
-            payload_of(webhook, event),
-            as_sender,
-            message_id=event.delivery_id,
-            **limits_of(webhook),
-            title=event.title,
-        )
+        payload = payload_of(webhook, event)
+        message = own_message(webhook.to, payload, as_sender, message_id=event.delivery_id, **options)
         (ack,) = MessageRepository(self.unit).receive([message])
         if not ack.duplicate:
-            number = self.execute(sa.select(inbox.c.number).where(inbox.c.task_id == ack.task_id)).scalar_one()
-            row = {"number": number, "digest": digest, "task_id": ack.task_id}
-            self.replace_row(self.tables.webhook_digests, "number", row)
+            self._store_digest(digest, ack.task_id)
         return ack
+
+    def _emit(self, webhook: Webhook, event: Event) -> Ack:
+        """The name alone marks a duplicate. Refusing other content would only make the sender repeat it."""
+        assert webhook.emit is not None
+        name = text_key_of(webhook.emit, event.body, "emit")
+        message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
+        try:
+            ack = EventRepository(self.unit).emit(message)
+        except PayloadCollision:
+            return Ack(STORED, message.task_id, duplicate=True)
+        if not ack.duplicate:
+            self._use_rate(webhook)  # If it is used up, the event is rolled back.
+            self._store_digest(_emitter_digest(webhook.name, event.delivery_id), ack.task_id)
+        return ack
+
+    def _use_rate(self, webhook: Webhook) -> None:
+        webhooks = self.tables.webhooks
+        if webhook.rate is not None:
+            RateRepository(self.unit).use(webhooks, webhooks.c.name == webhook.name, webhook.rate, 1)
+
+    def _store_digest(self, digest: str, stored_id: str) -> None:
+        inbox = self.tables.inbox
+        number = self.execute(sa.select(inbox.c.number).where(inbox.c.task_id == stored_id)).scalar_one()
+        row = {"number": number, "digest": digest, "task_id": stored_id}
+        self.replace_row(self.tables.webhook_digests, "number", row)
+
+    def _stored_under(self, digest: str) -> str | None:
+        """Return the id of the task or event that has this digest."""
+        digests, inbox = self.tables.webhook_digests, self.tables.inbox
+        stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
+        return self.execute(stored.where(digests.c.digest == digest)).scalar()
+
+    def _is_stored(self, name: str, delivery_id: str) -> bool:
+        """Whether the delivery of this id has become a task or an event."""
+        inbox = self.tables.inbox
+        task = self.execute(sa.select(inbox.c.number).where(inbox.c.task_id == task_id(name, delivery_id))).first()
+        return task is not None or self._stored_under(_emitter_digest(name, delivery_id)) is not None
 
     def note_refusal(self, name: str, delivery_id: str, reason: str, *, unless_stored: bool, share: float = 1) -> None:
         """Record that a signed delivery was refused, unless this share of REFUSALS_MAX is in use."""
-        refusals, inbox = self.tables.webhook_refusals, self.tables.inbox
+        refusals = self.tables.webhook_refusals
         delivery_id = safe_text(delivery_id, KEY_BYTES_MAX)
-        stored = sa.select(inbox.c.number).where(inbox.c.task_id == task_id(name, delivery_id))
-        if not self._lock(name) or (unless_stored and self.execute(stored).first()):
+        if not self._lock(name) or (unless_stored and self._is_stored(name, delivery_id)):
             return
         is_own = refusals.c.name == name
         self.execute(sa.delete(refusals).where(is_own, ~self._is_recent() | (refusals.c.delivery_id == delivery_id)))
@@ -168,9 +205,21 @@ class WebhookRepository(Repository):
         return self.execute(sa.select(column).where(column == name).with_for_update()).first() is not None
 
 
+def _emitter_digest(name: str, delivery_id: str) -> str:
+    """Return the digest of a delivery that became an event. Unlike a task, an event does not have the delivery's id."""
+    return content_hash(f"{name}/emitted/{delivery_id}")
+
+
+def _encoded_options(webhook: Webhook) -> str:
+    binding = {name: value for name in BINDING_OPTIONS if (value := getattr(webhook, name)) is not None}
+    options = {name: getattr(webhook, name) for name in OPTIONS} | limits_of(webhook) | binding
+    return json.dumps(options | {"kind": "+".join([webhook.kind, *binding])})
+
+
 def _webhook(row: WebhookRow, **more: Any) -> Webhook:
     stored = json.loads(row.options)
     options: dict[str, Any] = {name: stored.get(name) for name in OPTIONS}
     options.update(events=tuple(stored["events"]), fields=tuple(stored["fields"]))
-    options |= {name: stored.get(name) for name in LIMITS}
+    options |= {name: stored.get(name) for name in (*LIMITS, *BINDING_OPTIONS)}
+    options["kind"] = "+".join(part for part in stored["kind"].split("+") if part not in BINDING_OPTIONS)
     return Webhook(row.name, **options, **more)

@@ -16,7 +16,7 @@ from recovery.cli.input.files import read_secret
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import AsJson, BudgetUsd, Rate, Schema, TablePrefix, Url, age, opened
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
-from recovery.model.access.webhooks import GITHUB, checked_webhook
+from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
 from recovery.model.encoding.display import one_line
 from recovery.model.inputs.costs import dollars
 from recovery.model.suggestions import suggested
@@ -24,7 +24,8 @@ from recovery.operations.explain import ago
 
 Name = Annotated[str, typer.Argument(metavar="NAME", hidden=True)]
 Kind = Annotated[
-    str, typer.Option("--kind", metavar="KIND", help="github, or standard for Standard Webhooks and MCP Events.")
+    str,
+    typer.Option("--kind", metavar="KIND", help="github, stripe, or standard for Standard Webhooks and MCP Events."),
 ]
 Events = Annotated[
     list[str] | None,
@@ -40,16 +41,27 @@ Title = Annotated[
         metavar="TEMPLATE", help="Name each task by fields of its body, like '#{issue.number} {issue.title}'."
     ),
 ]
+Key = Annotated[
+    str | None,
+    typer.Option(metavar="TEMPLATE", help="Give each task a key from fields of its body, like 'pull:{number}'."),
+]
+Emit = Annotated[
+    str | None,
+    typer.Option(metavar="TEMPLATE", help="Make no task, but emit an event of this name, like 'paid:{data.order}'."),
+]
 ExpiresIn = Annotated[
     float | None, typer.Option(metavar="TIME", parser=age, help="When each task expires, like 30d.  [default: 7d]")
 ]
-SecretFile = Annotated[str | None, typer.Option(metavar="FILE", help="Use the secret in this file, not a random one.")]
+SecretFile = Annotated[
+    str | None, typer.Option(metavar="FILE", help="Use the secret in this file, not a random one. Stripe needs this.")
+]
 Replace = Annotated[bool, typer.Option("--replace", help="If NAME exists, replace its options and keep its secret.")]
 WEBHOOK_ARGUMENTS: Final = {"events": "event", "fields": "field", "secret": "secret_file"} | {
-    name: name for name in ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title")
+    name: name for name in ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title", "key", "emit")
 }
 """The option behind each argument of `Queue.create_webhook`."""
 LABEL_CELLS: Final = 11
+REDELIVERY: Final = {GITHUB: "on GitHub, under Recent Deliveries", STRIPE: "in Stripe's Dashboard, with Resend"}
 
 webhooks = typer.Typer(help="Create, list and remove the webhooks of the service.", no_args_is_help=True)
 
@@ -60,15 +72,18 @@ class WebhookOptions(Options):
     """Create the webhook NAME, and print its path and secret.
 
     `recovery serve` stores each signed delivery to that path as a task. NAME is its sender, and gets its reply.
+    With --emit, the delivery becomes an event from NAME instead, for which the tasks of the queue can wait.
     """
 
     name: Name
     kind: Kind
-    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue for its tasks.")]
+    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue for its tasks or events.")]
     event: Events = None
     field: Fields = None
     prompt: Annotated[str | None, typer.Option(metavar="TEXT", help="What an agent is to do with an event.")] = None
     title: Title = None
+    key: Key = None
+    emit: Emit = None
     rate: Rate = None
     budget_usd: BudgetUsd = None
     expires_in: ExpiresIn = None
@@ -83,6 +98,10 @@ class WebhookOptions(Options):
         webhook = self.create()
         if self.as_json:
             print(_as_json(webhook, without="refused"))
+            return 0
+        if self.kind == STRIPE:  # The secret came from there, so nobody needs to see it.
+            print(f"Path:    {webhook.path}", flush=True)
+            print("Give Stripe the service's URL followed by the path.", file=sys.stderr)
             return 0
         print(f"Path:    {webhook.path}\nSecret:  {webhook.secret}", flush=True)
         sender = "GitHub" if self.kind == GITHUB else "the sender"
@@ -114,6 +133,8 @@ class WebhookOptions(Options):
             "prompt": self.prompt,
             "rate": self.rate,
             "title": self.title,
+            "key": self.key,
+            "emit": self.emit,
             "budget_usd": self.budget_usd,
             "expires_in": self.expires_in,
             **filters,
@@ -139,8 +160,10 @@ def list_webhooks(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson =
     for webhook in listed:
         if facts := [f"  {name:<9}{one_line(text)}" for name, text in _task_options(webhook)]:
             print(wrapped("\n".join([f"\nEach task of {webhook.name}:", *facts]), LABEL_CELLS))
+        if webhook.emit is not None:
+            print(f"\nEach delivery to {webhook.name} becomes the event {one_line(webhook.emit)}")
         if webhook.refused:
-            where = "on GitHub, under Recent Deliveries" if webhook.kind == GITHUB else "at the sender"
+            where = REDELIVERY.get(webhook.kind, "at the sender")
             print(f"\nRefused by {webhook.name}. Redeliver these {where}:")
         for refused in webhook.refused:
             print(f"  {clock_time(refused.refused_at)}  {one_line(refused.delivery_id) or '(no id)'}")
@@ -160,6 +183,8 @@ def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
 def _task_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
     if webhook.title is not None:
         yield "Title", webhook.title
+    if webhook.key is not None:
+        yield "Key", webhook.key
     if webhook.budget_usd is not None:
         yield "Budget", dollars(webhook.budget_usd)
     if webhook.expires_in is not None:

@@ -1,0 +1,78 @@
+"""The templates that a webhook fills with fields of a body, such as `#{issue.number} {issue.title}`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.fields import TITLE, as_title
+from recovery.model.validation import KEY_BYTES_MAX, is_text_key
+
+PART: Final = re.compile(r"\{\{|\}\}|\{(?P<path>[^\s{}.]+(?:\.[^\s{}.]+)*)\}")
+
+
+def checked_template(template: object, option: str) -> str:
+    """Return a template whose braces are all in order. Raises InvalidEnvelope."""
+    text: str = TITLE.check(template, option)
+    if re.search("[{}]", PART.sub("", text)):
+        rule = "Name a field of the body like {issue.title}, without spaces, and write {{ or }} for a brace."
+        raise InvalidEnvelope(f"{option} has a brace that encloses no field. {rule}", field=option)
+    return text
+
+
+def checked_key_template(template: object, option: str) -> str:
+    """Return a template from which some body can make a text key. Raises InvalidEnvelope."""
+    text = checked_template(template, option)
+    if not is_text_key(_filled(text, lambda _: "0")):
+        sentence = f"{option} must give at most {KEY_BYTES_MAX} bytes of UTF-8. Shorten the text around its fields."
+        raise InvalidEnvelope(sentence, field=option, limit=KEY_BYTES_MAX)
+    return text
+
+
+def title_of(template: str | None, body: Any) -> str | None:
+    """Return the title of a delivery, or None if its body has none of the fields. No body is refused for its title."""
+    if template is None:
+        return None
+    texts = {part["path"]: as_title(_text_at(body, part["path"])) for part in PART.finditer(template) if part["path"]}
+    if texts and not any(texts.values()):
+        return None
+    return as_title(_filled(template, lambda path: texts[path] or ""))
+
+
+def text_key_of(template: str, body: Any, option: str) -> str:
+    """Return the text key that a body gives. Raises InvalidEnvelope, which repeats nothing of the body.
+
+    Nothing is left out, cut or tidied: two different things would then get the same key.
+    """
+
+    def required_text(path: str) -> str:
+        if text := _text_at(body, path):
+            return text
+        fault = f"{option} needs {{{path}}}, which in this body is missing, empty, null, a list or an object."
+        remedy = f"Change the webhook's --{option}, or use --event to take only the events that have this field."
+        raise InvalidEnvelope(f"{fault} {remedy}", field=option)
+
+    if not is_text_key(key := _filled(template, required_text)):
+        rule = f"at most {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
+        sentence = f"With the fields of this body, {option} must give {rule}. Use a field such as an id in --{option}."
+        raise InvalidEnvelope(sentence, field=option, limit=KEY_BYTES_MAX)
+    return key
+
+
+def _filled(template: str, text_of: Callable[[str], str]) -> str:
+    return PART.sub(lambda part: text_of(part["path"]) if part["path"] else part[0][0], template)
+
+
+def _text_at(value: Any, path: str) -> str:
+    """Return the text, number or truth value at a dotted path, in which a number picks from a list."""
+    for name in path.split("."):
+        if isinstance(value, list) and name.isdecimal() and int(name) < len(value):
+            value = value[int(name)]
+        else:
+            value = value.get(name) if isinstance(value, dict) else None
+    if isinstance(value, str):
+        return value
+    return json.dumps(value) if isinstance(value, int | float) else ""

@@ -1,0 +1,77 @@
+"""A webhook takes the key of a task from the body (14.19)."""
+
+import json
+
+import pytest
+import sqlalchemy as sa
+
+from recovery import InvalidEnvelope
+from tests.http.test_webhooks_in import github, post, refused, standard, stripe
+from tests.plugins.commands import on_sqlite
+from tests.plugins.queues import also_async
+
+UNUSABLE = [None, "", {}, {"s3cr3t": 1}, ["s3cr3t"], "s3cr3t\n", "s3cr3t\0", "s3cr3t\ud800", "s3cr3t" + "ü" * 60]
+"""Values of which `order:{…}` makes no text key."""
+
+
+@pytest.mark.parametrize("create", [github, standard, stripe])
+def test_14_19_tasks_with_one_key_run_one_at_a_time(api, queue, create):
+    """The key comes from the whole body, whatever `fields` keeps."""
+    hook = create(queue, key="order:{data.order}", fields=["id"])
+    for name, order in zip("abc", (7, "7", 8), strict=True):
+        assert post(api, hook, {"id": name, "data": {"order": order}}, name)[0] == 202
+    first, other, none = (queue.claim("w", ["review"]) for _ in range(3))
+    assert (first.message_id, first.payload["body"], other.message_id, none) == ("a", {"id": "a"}, "c", None)
+    queue.finish(first, None)
+    assert queue.claim("w", ["review"]).message_id == "b"
+
+
+def test_14_19_a_key_has_the_text_of_the_body_as_it_is(api, queue):
+    hook = github(queue, key="{{{items.0}}}")
+    expected = [(0, "{0}"), (False, "{false}"), (" a  {b} %s ", "{ a  {b} %s }"), ("ü" * 63, "{" + "ü" * 63 + "}")]
+    for number, (value, key) in enumerate(expected):
+        assert queue.task(post(api, hook, {"items": [value]}, f"d-{number}")[1]["task"]).key == key
+
+
+def test_14_19_a_body_that_gives_no_key_is_a_recorded_refusal(api, queue):
+    """It uses none of the rate, no reason repeats the body, and a redelivery works once the template is right."""
+    hook = github(queue, key="order:{order}", rate="1/day")
+    for number, body in enumerate([{"number": 7}, [], *({"order": value} for value in UNUSABLE)]):
+        status, answer = post(api, hook, json.dumps(body).encode(), f"d-{number}")
+        assert (status, answer["field"], "s3cr3t" in str(answer)) == (422, "key", False)
+    (concern,) = queue.overview().attention
+    assert (concern.count, queue.tasks(), "s3cr3t" in repr(queue.webhooks())) == (len(UNUSABLE) + 2, [], False)
+    assert post(api, github(queue, key="order:{number}", rate="1/day"), {"number": 7}, "d-0")[0] == 202
+    assert "d-0" not in refused(queue)
+
+
+def test_14_4_a_stored_delivery_is_a_duplicate_even_if_it_lacks_a_new_key(api, queue):
+    assert [post(api, github(queue, key=key))[0] for key in (None, "{missing}")] == [202, 200]
+
+
+@also_async
+def test_14_19_a_template_that_can_give_no_key_is_refused(queue):
+    for template in ("{a", "{}", "{a b}", "", "a\n{b}", 5, "x" * 128 + "{a}", "{a}" * 500_000):
+        with pytest.raises(InvalidEnvelope) as refusal:
+            github(queue, key=template)
+        assert refusal.value.field == "key"
+    github(queue, key="one for all")
+    assert [(hook.kind, hook.key) for hook in queue.webhooks()] == [("github", "one for all")]
+
+
+def test_14_21_a_webhook_that_needs_a_newer_release_stores_nothing(api, queue, unchanged):
+    hook, other = github(queue, key="{action}"), standard(queue)
+    with queue.engine.begin() as connection:
+        connection.execute(sa.text("UPDATE recovery_webhooks SET options = replace(options, '+key', '+key+future')"))
+    with unchanged():
+        status, answer = post(api, hook)
+    assert (status, "Upgrade" in answer["detail"], post(api, other)[0]) == (503, True, 202)
+    assert [listed.kind for listed in queue.webhooks()] == ["standard", "github+future"]
+
+
+@on_sqlite
+def test_the_commands_take_and_show_a_key(command):
+    create = ("webhook", "create", "pulls", "--kind", "github", "--to", "review", "--key")
+    assert command.run(*create, "{number").code == 2
+    assert command.run(*create, "pull:{number}", "--json").json_lines()[0]["key"] == "pull:{number}"
+    assert command.run("webhook", "list").out.endswith("Each task of pulls:\n  Key      pull:{number}\n")
