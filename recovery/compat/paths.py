@@ -93,6 +93,7 @@ MOVED: Final = {
     "recovery.methods": "recovery.queue.methods",
     "recovery.metrics": "recovery.worker.metrics",
     "recovery.migrate": "recovery.storage.migrate",
+    "recovery.model.access.title_templates": "recovery.model.access.templates",
     "recovery.model.canonical": "recovery.model.encoding.canonical",
     "recovery.model.conversion": "recovery.model.encoding.conversion",
     "recovery.model.rates": "recovery.model.access.rates",

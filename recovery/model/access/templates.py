@@ -14,7 +14,7 @@ from recovery.model.validation import KEY_BYTES_MAX, is_text_key
 PART: Final = re.compile(r"\{\{|\}\}|\{(?P<path>[^\s{}.]+(?:\.[^\s{}.]+)*)\}")
 
 
-def checked_template(template: object, option: str) -> str:
+def checked_template(template: object, option: str = "title") -> str:
     """Return a template whose braces are all in order. Raises InvalidEnvelope."""
     text: str = TITLE.check(template, option)
     if re.search("[{}]", PART.sub("", text)):
