@@ -1,7 +1,8 @@
 """Give compiled statements to psycopg.
 
-A statement first runs on a cursor, so psycopg decides when to prepare it and when to forget it. Once it is prepared, it
-goes straight to psycopg's libpq. That halves the cost of the first statement, which travels with BEGIN.
+A statement first runs on a cursor, so psycopg prepares it, unless a pooler is in between, and decides when to forget
+it. From then on it goes straight to psycopg's libpq. That halves the cost of the first statement, which travels with
+BEGIN.
 """
 
 from __future__ import annotations
@@ -49,8 +50,9 @@ def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequ
             return _loaded(result, transformer)
     with psycopg.RawCursor(driver) as cursor:
         cursor.format = psycopg.pq.Format.BINARY
-        if not sessions.execute_first(pooled, cursor, statement.text, values):
-            cursor.execute(statement.text, values)
+        # By default, psycopg would have the server plan it five times first. That takes far longer than to run it.
+        if not sessions.execute_first(pooled, cursor, statement.text, values, prepare=True):
+            cursor.execute(statement.text, values, prepare=True)
         return cursor.fetchall() if statement.columns else (), cursor.rowcount
 
 
