@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
-from recovery.model.messages import Claim, Task
+from recovery.model.messages import EVENT_PREFIX, Claim, Task
 from recovery.model.suggestions import in_quotes
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
@@ -36,7 +36,7 @@ def label(task: Task | Claim) -> str:
     The id of a task function or of a webhook's delivery follows the name of the function or the event.
     """
     if task.title is not None:
-        return task.title
+        return f"event {task.title} from {task.sender}" if task.message_id.startswith(EVENT_PREFIX) else task.title
     if (subject := _subject(task)) is not None:
         return subject if _has_generated_id(task) else f"{subject} {task.message_id}"
     if not _has_generated_id(task):

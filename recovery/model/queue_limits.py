@@ -28,7 +28,7 @@ class QueueLimit:
 
     def __str__(self) -> str:
         limits = [self.rate, self.running and f"{self.running} at a time", self.fair and "keys take turns"]
-        return ", ".join(text for text in limits if text) or "no limits"
+        return ", ".join(text for text in limits if text) or "none"
 
 
 class Pace(NamedTuple):

@@ -39,6 +39,7 @@ class StepStatus:
 
     `taken_at` is when the step was stored. `value` is the start of the JSON that `once` has stored, or of a call's
     result or reason. `label` is a call's title, or else the start of its prompt or the name of its function.
+    For a wait, it names the sender of the event.
     """
 
     step: int
@@ -93,12 +94,17 @@ def as_status(row: StepCallRow) -> StepStatus:
         comment=row.comment and shortened(row.comment, TEXT_CHARACTERS),
         taken_at=row.taken_at,
         value=_start_of(row.value_start or row.result_start),
-        label=row.title or _asked_in(row.payload_start),
+        label=_sender_in(row.payload_start) if row.kind == StepKind.WAIT else row.title or _asked_in(row.payload_start),
     )
 
 
 def _start_of(value: str | None) -> str | None:
     return value if value is None or len(value) <= TEXT_CHARACTERS else f"{value[: TEXT_CHARACTERS - 1]}…"
+
+
+def _sender_in(wait_payload: str | None) -> str | None:
+    payload = decoded(wait_payload or "null")
+    return f"from {payload['sender']}" if isinstance(payload, dict) else None
 
 
 def _asked_in(payload_start: str | None) -> str | None:
@@ -186,7 +192,7 @@ def waiting_for(steps: Sequence[StepStatus]) -> str:
     if first.kind == StepKind.ASK:
         what = f"an answer from {first.target!r}"
     elif first.kind == StepKind.WAIT:
-        what = f"the event {first.target!r}"
+        what = f"the event {first.target!r} {first.label or ''}".strip()
     else:
         what = f"{'its call' if len(calls) == 1 else f'{len(calls)} calls, the first'} to {first.target!r}"
     return f"it waits for {what}; see: recovery show {str(first.task_id)[:12]}"

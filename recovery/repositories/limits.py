@@ -83,7 +83,7 @@ class LimitRow(Row):
             why = f": {shortened(self.hold_reason, 160)}" if self.hold_reason else ""
             return f"a handler has put the queue on hold for {math.ceil(seconds)} s more{why}"
         if not self.free_slots():
-            return f"the queue is limited to {self.running_max} at a time, with {self.running} running"
+            return f"the queue is limited to {self.running_max} at a time"
         is_paced = self.rate is not None and (self.next_at or 0.0) > self.now - BEHIND_SECONDS
         return f"the queue is limited to {self.rate}" if is_paced else None
 

@@ -69,6 +69,8 @@ def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
     nothing, hidden = (200, []), 404
     calls = {
         ("post", "/v1/tasks"): ({**MESSAGE, "to": "secret"}, 403),
+        ("post", "/v1/events"): ({"to": "secret", "name": "paid"}, 403),
+        ("put", "/v1/limits/{queue}"): ({"running": 1}, 403),
         ("get", "/v1/tasks"): (None, nothing),
         ("get", "/v1/tasks/{task}"): (None, hidden),
         ("get", "/v1/explanations/{task}"): (None, hidden),

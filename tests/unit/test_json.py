@@ -67,7 +67,7 @@ def test_2_2_any_message_id(backend, queue):
             task_id = queue.receive(envelope(message_id), AUTH).task_id
         except InvalidEnvelope as error:
             assert error.field == "message_id"
-            assert not is_key
+            assert not is_key or message_id.startswith("recovery:")
         else:
             assert queue.task(task_id).message_id == message_id
 

@@ -14,8 +14,10 @@ from recovery.cli.command import Options
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
 from recovery.cli.options import AsJson, Schema, TablePrefix, UrlOrService, opened
 from recovery.cli.output.terminal import wrapped
-from recovery.model.encoding.display import printable
+from recovery.model.encoding.display import one_line
 from recovery.model.inputs.queue_limits import checked_limits
+from recovery.model.suggestions import suggested
+from recovery.storage.settings import is_service
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -49,9 +51,9 @@ class LimitOptions(Options):
                     print(f"Before: {before}", file=sys.stderr)
         for status in statuses:
             facts = {"queue": status.queue, **asdict(status.limit or QueueLimit())}
-            print(json.dumps(facts) if self.as_json else wrapped(describe_limit(status)))
+            print(json.dumps(facts) if self.as_json else describe_limit(status))
         if not (statuses or self.as_json):
-            print("No queue has limits.")
+            print("No queue that this token may see has limits." if is_service(self.url) else "No queue has limits.")
         return 0
 
     def mistakes(self) -> list[OptionError]:
@@ -76,6 +78,7 @@ class LimitOptions(Options):
         limited = [status for status in queue.queues(with_ended=False) if status.limit]
         if self.name is None:
             return limited
+        queue.has_open([self.name])  # This refuses a token that may not see the queue, and so cannot tell.
         return [
             next((one for one in limited if one.queue == self.name), QueueStatus(self.name, 0, 0, 0, 0, None, None))
         ]
@@ -84,9 +87,9 @@ class LimitOptions(Options):
 def describe_limit(status: QueueStatus) -> str:
     """Return the limits of a queue and, if they are why its tasks wait, say so."""
     limit = status.limit or QueueLimit()
-    text = f"Limits of {status.queue!r}: {limit}."
-    if limit.reason and status.waiting:
-        text += f" {status.waiting} waiting, because {limit.reason}"
-    elif limit.held_until is not None:
-        text += f" But {limit.reason}"
-    return printable(text)
+    lines = [wrapped(one_line(f"Limits of {status.queue!r}: {limit}."))]
+    if limit.reason and (status.waiting or limit.held_until):
+        lines.append(wrapped(f"  {status.waiting} waiting, because {one_line(limit.reason)}"))
+    if limit.held_until is not None:
+        lines.append(f"  To end the hold: {suggested('unpause', status.queue)}")
+    return "\n".join(lines)

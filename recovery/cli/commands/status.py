@@ -82,7 +82,7 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
     lines = queue_lines(queue.queues() if totals else current.queues, current.as_of, totals=totals)
-    lines += [wrapped(describe_limit(status)) for status in current.queues if status.limit]
+    lines += [describe_limit(status) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
     replies = f"Replies  {current.replies_to_deliver} to deliver"
@@ -137,5 +137,8 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
 def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:
     """Let tasks of QUEUE be claimed again."""
     with opened(Queue, url, table_prefix) as queue:
-        was_paused = queue.unpause(name, by)
+        was_paused, workers = queue.unpause(name, by), [worker for worker in queue.workers() if worker.is_alive]
     print(f"unpaused  {name!r}" if was_paused else f"{name!r} was not paused.")
+    for owner, own in ((worker.owner, own) for worker in workers for own in worker.pauses if own.queue == name):
+        note = f"Note: only a restart ends a worker's own pause early. {owner} is {pause_text(own)}"
+        print(wrapped(printable(note)), file=sys.stderr)

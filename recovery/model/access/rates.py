@@ -23,7 +23,7 @@ def parse_rate(text: object) -> Rate:
     match = re.fullmatch(r"([1-9][0-9]{0,6})/([a-z]+)", text) if type(text) is str else None
     if match is None or match[2] not in PERIOD_SECONDS or int(match[1]) > COUNT_MAX:
         raise InvalidEnvelope(
-            f"Write rate like 600/minute: 1 to {COUNT_MAX} messages per second, minute, hour or day.",
+            f"Write rate like 600/minute: 1 to {COUNT_MAX} per second, minute, hour or day.",
             field="rate",
             limit=COUNT_MAX,
         )

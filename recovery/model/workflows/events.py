@@ -37,8 +37,7 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 def wait_content(payload: dict[str, Any]) -> str:
     """Return what a later run must repeat of a wait. It ends with the step's target, as the content of a call does."""
-    first, *others = payload[AWAITED_KEY]
-    target = f"{first} or {len(others)} more" if others else first
+    target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 
 

@@ -81,7 +81,7 @@ def wait_step(
     task_id: str, number: int, payload: dict[str, Any], expires_in: Duration | None, limits: Limits
 ) -> NewStep:
     """Return the step in which a task waits for an event. The wait gets the task's queue when it is stored."""
-    title = as_title(f"wait for {' or '.join(payload[AWAITED_KEY])}")
+    title = as_title(f"wait for {' or '.join(payload[AWAITED_KEY])} from {payload['sender']}")
     message = Message(DEFAULT_QUEUE, payload, expires_in=expires_in, title=title)
     return NewStep(number, StepKind.WAIT, [question_at(f"{task_id}:{number}:0", message, limits)])
 

@@ -19,7 +19,7 @@ PAYLOAD_CHARACTERS_MAX: Final = 8_000
 class StepCallRow(StepRow):
     """A step with the columns of its call, if it has one. Only a question has `payload`, `result` and `owner`.
 
-    `value_start` belongs to `once`. Only a call has `title` and `payload_start`, and a question no `result_start`.
+    `value_start` belongs to `once`. Only a call has `title`; a call or a wait has `payload_start` and `result_start`.
     """
 
     taken_at: float | None
@@ -47,8 +47,8 @@ def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
         """Each is looked up by itself: a join could read whole tables."""
         return sa.select(column).where(column.table.c.number == called, *conditions).correlate(steps).label(column.name)
 
-    def start_of_call(column: sa.Column[Any], characters: int, is_wanted: sa.ColumnElement[bool]) -> sa.Label[Any]:
-        start = sa.select(sa.func.substr(column, 1, characters)).where(column.table.c.number == called, is_wanted)
+    def start_of_call(column: sa.Column[Any], characters: int) -> sa.Label[Any]:
+        start = sa.select(sa.func.substr(column, 1, characters)).where(column.table.c.number == called, ~is_question)
         return start.correlate(steps).label(f"{column.name}_start")
 
     is_call, is_once = steps.c.kind == StepKind.CALL.value, steps.c.kind == StepKind.ONCE.value
@@ -57,8 +57,8 @@ def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
         *steps.c["step", "item", "kind", "content", "called", "name", "taken_at"],
         sa.case((is_once, sa.func.substr(steps.c.value, 1, TEXT_CHARACTERS + 1))).label("value_start"),
         of_call(inbox.c.title, is_call),
-        start_of_call(inbox.c.payload, PAYLOAD_CHARACTERS_MAX, is_call),
-        start_of_call(outbox.c.result, TEXT_CHARACTERS + 1, ~is_question),
+        start_of_call(inbox.c.payload, PAYLOAD_CHARACTERS_MAX),
+        start_of_call(outbox.c.result, TEXT_CHARACTERS + 1),
         sa.case((steps.c.kind == StepKind.SLEEP.value, steps.c.value)).label("wake_at"),
         *map(of_call, (*tasks.c["number", "state", "ended_at", "caller"], inbox.c.message_id)),
         *(of_call(column, is_question) for column in (inbox.c.payload, outbox.c.result, tasks.c.owner)),

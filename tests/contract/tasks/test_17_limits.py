@@ -240,7 +240,7 @@ def test_17_8_the_limit_is_named_as_the_reason(queue):
     queue.limit("default", running=1)
     assert "but" not in queue.explain(task_id).next
     queue.claim("w")
-    assert queue.explain(task_id).next.endswith("but the queue is limited to 1 at a time, with 1 running")
+    assert queue.explain(task_id).next.endswith("but the queue is limited to 1 at a time")
     assert attention(queue) == {}
 
 
@@ -254,7 +254,7 @@ def test_17_8_a_worker_of_an_earlier_release_needs_attention(queue, engine, cloc
     assert attention(queue) == {"limits_ignored": 1}
 
 
-def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, database_url, clock, monkeypatch):
+def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, command, clock, monkeypatch):
     def opened(name, **rights):
         monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token(name, **rights))
         return Queue.open(api.url)
@@ -264,13 +264,15 @@ def test_17_1_only_an_operators_token_sets_limits_and_every_token_obeys(queue, d
 
     send(queue, 3, "a/b")
     with (
-        ApiInThread(database_url, clock=clock) as api,
+        ApiInThread(command.url, clock=clock) as api,
         opened("worker", works_on=["a/b"]) as worker,
         opened("root", operates=True) as operator,
     ):
         with pytest.raises(Unauthorized, match="operator"):
             worker.limit("a/b", running=9)
         operator.limit("a/b", running=2)
+        sender = queue.create_token("sender", sends_to=["a/b"])
+        assert command.run("limit", "a/b", "--url", api.url, RECOVERY_TOKEN=sender).code == 2
         worker.claim("w", ["a/b"])
         run_claimable(worker, refused, queues=["a/b"])
         assert (worker.claim("w", ["a/b"]), worker.queues()[0].limit.held_until) == (None, clock.now + 5)

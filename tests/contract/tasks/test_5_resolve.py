@@ -63,7 +63,7 @@ def test_5_10_what_cannot_be_resolved(queue, unchanged):
             ((pending, 1), WrongState, "Cancel it first"),
             (("unknown", 1), NotFound, "no task"),
             ((task_id, object()), InvalidEnvelope, "result"),
-            ((question, "yes"), WrongState, "only by an answer"),
+            ((question, "yes"), WrongState, "Only an answer"),
             ((question,), WrongState, f"recovery resolve {request[:12]}"),
         ):
             with pytest.raises(error, match=words):

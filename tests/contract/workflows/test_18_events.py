@@ -139,7 +139,7 @@ def test_18_4_a_wait_is_no_question(queue):
     assert (queue.questions(), attention(queue)) == ([], {})
     with pytest.raises(WrongState, match="not a question"):
         queue.answer(wait.task_id, "yes", by="root")
-    assert "it waits for the event 'paid:7'" in queue.explain(task_id).next
+    assert "it waits for the event 'paid:7' from shop" in queue.explain(task_id).next
     assert queue.explain(wait.task_id).next == "'shop' emits 'paid:7' to 'request', or the wait expires in 60 s"
 
 
