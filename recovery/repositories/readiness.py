@@ -34,7 +34,9 @@ class ReadinessRepository(Repository):
         outlook = _outlook(row)
         if not row.is_limited or outlook.ready_seconds is None:
             return outlook
-        return next((limit.outlook() for limit in LimitRepository(self.unit).of_queues([name]).values()), outlook)
+        limit = LimitRepository(self.unit).of_queues([name]).get(name)
+        ready_seconds, next_seconds = outlook if limit is None else limit.outlook()
+        return Outlook(ready_seconds, outlook.next_seconds if next_seconds is None else next_seconds)
 
     def of_recipients(self, recipients: Collection[str]) -> dict[str, Outlook]:
         """Look for claimable replies."""

@@ -183,6 +183,9 @@ def send(measure, queue, name):
     measure("send_all", queue.send_all, [Message("ab"[number % 2], {}) for number in range(16)])
     for if_open in (None, "skip", "replace"):
         measure(f"send with a key, {if_open}", queue.send, "keyed", {}, key="line", if_open=if_open)
+    for if_open in ("unique", "debounce"):
+        measure(f"send with a key, {if_open}", queue.send, "bursts", {}, key="line", if_open=if_open, delay=10**6)
+    measure("emit", queue.emit, name, to="a")
     measure("task", queue.task, ack.task_id)
     measure("logs", queue.logs, ack.task_id)
     measure("wait", queue.runtime.ended_task, ack.task_id)
@@ -208,6 +211,10 @@ def work(measure, queue, clock):
     measure("finish with a key", queue.finish, measure("claim with a key", queue.claim, "w", ["keyed"]), 1)
     for names in (["paused"], ["empty"], ["paused", "empty"]):
         assert measure(f"claim of {names}", queue.claim, "w", names) is None
+    queue.limit("limited", rate="100/second", running=5)
+    queue.send_all([Message("limited", {}, priority=9)] * 2)
+    for names in (["limited"], ["limited", "empty"]):
+        queue.finish(measure(f"claim of {names}", queue.claim, "w", names), 1)
     measure("note_worker", queue.note_worker, "w", QUEUES)
     measure("fire_schedules", queue.fire_schedules)
     clock.advance(queue.settings.lease_seconds)
