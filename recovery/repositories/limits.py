@@ -203,7 +203,11 @@ class LimitRepository(Repository):
 def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[bool]:
     """Whether any of the queues in the parameter `name` has a row. See `among_parameter`."""
     limits = tables.limits
-    return sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))
+    has_row = sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))
+    if is_one:
+        return has_row
+    first = first_by(sa.select(limits.c.queue), limits.c.queue).scalar_subquery()
+    return sa.case((first.is_not(None), has_row), else_=sa.false())  # Usually one lookup saves one for each queue.
 
 
 def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
