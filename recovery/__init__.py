@@ -1,4 +1,4 @@
-"""Messages, tasks and replies between agents, kept in SQLite or PostgreSQL until the work is done."""
+"""An inbox, a task queue and a transactional outbox for SQLAlchemy applications, on SQLite or PostgreSQL."""
 
 from typing import TYPE_CHECKING
 
