@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test proof torture hosts check reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
+.PHONY: help setup demo test proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -66,7 +66,7 @@ PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 NO_TESTS := 5
 
-test: setup ## run the tests on SQLite and PostgreSQL, in about eight minutes
+test: setup ## run the tests on SQLite and PostgreSQL, in about twelve minutes
 	$(PYTEST) -n 5 $(TESTS)
 
 proof: setup ## run what takes long: planted faults, failover, full disks, PgBouncer, containers, the commands of the docs
@@ -88,6 +88,14 @@ check: setup ## check style, types and imports
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+
+docs: setup ## build the documentation site into site/, and fail on a broken link
+	rm -rf build/docs
+	mkdir -p build/docs/benchmarks build/docs/examples
+	cp -R README.md CHANGELOG.md CONTRIBUTING.md docs build/docs
+	cp -R benchmarks/baselines build/docs/benchmarks
+	cp examples/README.md build/docs/examples
+	$(BIN)/zensical build --clean --strict
 
 reference: setup ## remake the generated pages of docs/
 	$(BIN)/python -m tools.reference
@@ -141,5 +149,5 @@ wheel: setup ## build the wheel and the source archive into dist/
 	$(BIN)/uv build --quiet --no-cache --no-build-isolation --python $(BIN)/python
 
 clean: ## remove .venv, dist and all caches
-	rm -rf $(VENV) benchmarks/peers/.venv dist build .*_cache .hypothesis
+	rm -rf $(VENV) benchmarks/peers/.venv dist build site .cache .*_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

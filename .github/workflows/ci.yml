@@ -1,0 +1,39 @@
+# The targets of .ci/run, as parallel jobs.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  make:
+    name: make ${{ matrix.targets }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        targets: [check docs, test, torture, proof]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The tests of upgrades run earlier releases from the history.
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+          cache: pip
+          cache-dependency-path: requirements.lock
+      - name: Install the programs that the proofs need
+        if: matrix.targets == 'proof'
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq --no-install-recommends pgbouncer redis-server uwsgi-core uwsgi-plugin-python3
+      - run: make ${{ matrix.targets }}

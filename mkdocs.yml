@@ -1,0 +1,52 @@
+# The site, which Zensical builds. `make docs` first copies the pages to build/docs under their own paths, so that the
+# same links work on the site and in a checkout.
+site_name: recovery
+docs_dir: build/docs
+site_dir: site
+theme:
+  font: false
+  features: [navigation.sections, navigation.footer, content.code.copy, search.highlight]
+markdown_extensions:
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
+nav:
+  - Home: README.md
+  - Start:
+      - Tutorial: docs/tutorial.md
+      - docs/concepts.md
+      - examples/README.md
+      - docs/tasks/celery.md
+  - Database:
+      - docs/database/choose.md
+      - docs/database/migrate.md
+      - docs/database/sqlalchemy.md
+      - docs/database/broker.md
+      - docs/database/benchmarks.md
+  - Tasks:
+      - docs/tasks/send.md
+      - docs/tasks/handlers.md
+      - docs/tasks/limits.md
+      - docs/tasks/workflows.md
+      - docs/tasks/testing.md
+  - Integrations:
+      - docs/integrations/service.md
+      - docs/integrations/webhooks.md
+      - docs/integrations/agents.md
+  - Operations:
+      - docs/operations/deploy.md
+      - docs/operations/backup.md
+      - docs/operations/troubleshooting.md
+  - Reference:
+      - Python: docs/reference/python.md
+      - Command: docs/reference/cli.md
+      - HTTP: docs/reference/http.md
+      - Tables: docs/reference/tables.md
+      - Contract: docs/reference/contract.md
+      - docs/reference/earlier-releases.md
+  - Internals:
+      - docs/internals/architecture.md
+      - docs/internals/guarantees.md
+      - CONTRIBUTING.md
+      - CHANGELOG.md
