@@ -79,6 +79,8 @@ _children: dict[Identity, Children] = {}
 """Those that were forked since this process began to hold a database."""
 _probes: dict[Identity, int] = {}
 """For each `-shm`, the descriptor that was used to lock this byte."""
+_restore_count = 0
+_thread = threading.local()
 
 
 def lock_files(path: str) -> LockedFiles:
@@ -137,13 +139,21 @@ def has_lost_locks() -> bool:
         return True
 
 
+def had_lost_locks() -> bool:
+    """Whether they were lost since this thread last called `restore_locks`. Another one may have restored them."""
+    return has_lost_locks() or getattr(_thread, "restore_count", _restore_count) != _restore_count
+
+
 def restore_locks() -> None:
     """Call before a transaction that reads. After a loss it waits until no other one runs: then SQLite locks anew."""
+    global _restore_count
     if has_lost_locks():
         with alone(READERS_SECONDS):
             if has_lost_locks():
+                _restore_count += 1
                 for shm in list(_probes):
                     _lock_probe(shm)
+    _thread.restore_count = _restore_count
 
 
 def is_replaced(files: LockedFiles) -> bool:
