@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from copy import copy
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from recovery.app import App
 from recovery.errors import NotFound
@@ -28,6 +28,8 @@ from recovery.testing.redirecting import is_redirected
 from recovery.worker import Outcome, Worker
 from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.state import WorkerState
+
+LOOK_SECONDS: Final = 0.02
 
 
 @contextmanager
@@ -153,6 +155,8 @@ class _RequestState(_ImpatientState):
     task_id: str
     answer_to: Callable[[Task], str | None]
     events: Mapping[str, Payload] | None
+    looks_left = 20
+    """A claim passes over a task while a late renewal locks its row. But that of a paused queue never comes."""
 
     def has_open(self) -> bool:
         is_open = self.queue.explain(self.task_id).task.state in states.TASK_OPEN
@@ -184,7 +188,11 @@ class _RequestState(_ImpatientState):
     def _advance(self) -> bool:
         if self._clock is None:
             return False
-        pending = (task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues)
+        pending = [task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues]
+        if self.looks_left and any(task.available_at <= self._clock.now for task in pending):
+            self.looks_left -= 1
+            time.sleep(LOOK_SECONDS)
+            return True
         waits = [task.available_at - self._clock.now for task in pending if task.available_at > self._clock.now]
         waits += [task.deadline - self._clock.now for task in self._open_waits() if task.deadline > self._clock.now]
         self._clock.advance(min(waits, default=0.0))
