@@ -57,6 +57,7 @@ UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.",
 TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="What the names of the tables begin with.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, which is recorded.")]
+Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")]
 Title = Annotated[str | None, typer.Option("--title", metavar="TEXT", help=OPTIONS["title"].description)]
 Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reason, which is recorded.")]
 Check = Annotated[bool, typer.Option("--check", hidden=True, help="Only check the options.")]

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from recovery import PayloadCollision, Queue, Unauthorized
-from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, opened
+from recovery.cli.options import ID_CHARACTERS, AsJson, Sender, TablePrefix, UrlOrService, opened
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.display import printable
 from recovery.model.encoding.parsing import parsed_json
@@ -21,9 +21,7 @@ def emit(
     *,
     name: Annotated[str, typer.Argument(metavar="EVENT", hidden=True)],
     to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue whose tasks may wait for it.")],
-    principal: Annotated[
-        str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")
-    ] = None,
+    principal: Sender = None,
     payload: Annotated[str, typer.Option(metavar="JSON", help="The object that the waiting tasks get.")] = "{}",
     url: UrlOrService,
     table_prefix: TablePrefix = "",

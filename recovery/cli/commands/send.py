@@ -32,6 +32,7 @@ from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
     BudgetUsd,
+    Sender,
     TablePrefix,
     Title,
     UrlOrService,
@@ -63,7 +64,6 @@ File = Annotated[str | None, typer.Option("--file", metavar="FILE", help="Send t
 Attachments = Annotated[
     list[str] | None, typer.Option("--attach", metavar="FILE", help="Append this file to the text. Can be repeated.")
 ]
-Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")]
 MessageId = Annotated[
     str | None, typer.Option("--id", metavar="NAME", help="The id of TEXT: sent again, it creates no second task.")
 ]

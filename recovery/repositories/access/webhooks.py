@@ -22,7 +22,7 @@ from recovery.model.access.webhooks import (
     task_options,
 )
 from recovery.model.encoding.canonical import content_hash, task_id
-from recovery.model.inputs.messages import STORED, own_message
+from recovery.model.inputs.messages import STORED, message_from
 from recovery.model.messages import Ack
 from recovery.model.validation import KEY_BYTES_MAX, checked_text, safe_text
 from recovery.model.workflows.events import event_message
@@ -124,9 +124,10 @@ class WebhookRepository(Repository):
     def _store_task(self, webhook: Webhook, event: Event, digest: str) -> Ack:
         options = task_options(webhook, event)
         self._use_rate(webhook)
-        as_sender = replace(self.settings, principal=webhook.name)
         payload = payload_of(webhook, event)
-        message = own_message(webhook.to, payload, as_sender, message_id=event.delivery_id, **options)
+        message = message_from(
+            webhook.name, webhook.to, payload, self.settings, message_id=event.delivery_id, **options
+        )
         (ack,) = MessageRepository(self.unit).receive([message])
         if not ack.duplicate:
             self._store_digest(digest, ack.task_id)
