@@ -308,9 +308,11 @@ def _waits_for(connection: sa.Connection, settings: Settings, task: Task, now: f
     """Say why nobody will claim an open task, if the reason is its queue."""
     if task.state not in states.TASK_OPEN or task.deadline <= now or (task.lease_until or 0) > now:
         return None
-    obstacle = obstacle_in(connection, settings, task.queue)
-    limit = LimitRepository(Unit(connection, settings)).of_queues([task.queue]).get(task.queue)
-    why = obstacle.reason if obstacle else limit and limit.reason()
+    why = None
+    if obstacle := obstacle_in(connection, settings, task.queue):
+        why = obstacle.reason
+    elif limit := LimitRepository(Unit(connection, settings)).of_queues([task.queue]).get(task.queue):
+        why = limit.reason()
     return f"{_next_of_task(task, now)}; it waits in {task.queue!r}, but {why}" if why else None
 
 
