@@ -16,7 +16,7 @@ from recovery.model.queue_limits import QueueLimit
 DEFAULT_QUEUE: Final = "default"
 DEFAULT_QUEUES: Final = (DEFAULT_QUEUE,)
 QUESTION_ATTEMPTS: Final = 0
-"""The `max_attempts` of a question or a wait for an event, and of no other task: no worker may attempt it."""
+"""Only questions and waits for events have this `max_attempts`, which keeps workers from attempting them."""
 EVENT_PREFIX: Final = "recovery:event:"
 """The message id of an event goes on with a hash of its queue and its name."""
 AWAITED_KEY: Final = "recovery:events"

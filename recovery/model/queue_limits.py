@@ -39,7 +39,7 @@ class Pace(NamedTuple):
 
     @classmethod
     def of(cls, rate: str) -> Pace:
-        """Return the pace of a rate such as `600/minute`. Raises InvalidEnvelope."""
+        """Parse a rate such as `600/minute`. Raise InvalidEnvelope if the text is not a valid rate."""
         count, seconds = parse_rate(rate)
         return cls(seconds / count, max(1, count // seconds))
 

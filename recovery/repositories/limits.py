@@ -33,7 +33,7 @@ FULL_LOOK_SECONDS: Final = 0.1
 RATE_LOOK_SECONDS: Final = 0.02
 """The same for a rate that allows a start more often than this."""
 BEHIND_SECONDS: Final = 0.2
-"""Workers that are no further behind the rate than this are waiting for it."""
+"""The rate is reported as the reason for waiting unless it has allowed a start for longer than this."""
 
 
 class LimitRow(Row):
@@ -108,7 +108,7 @@ class LimitRepository(Repository):
         """Let no task of a queue start for a time, unless it is held for longer. Return False if its row is locked."""
         if not try_locking(self.connection, lambda: self._lock_or_add(queue), WAIT_MS):
             return False
-        self._lock_or_add(queue)  # On SQLite, that has not been called.
+        self._lock_or_add(queue)  # On SQLite, `try_locking` does not call it.
         row, seconds = self.of_queues([queue])[queue], min(seconds, HOLD_SECONDS_MAX)
         if seconds > row.held_seconds():
             self._update(queue, held_until=row.now + seconds, hold_reason=reason)
@@ -193,7 +193,7 @@ class LimitRepository(Repository):
         self.backend.execute(self.connection, _update(self.tables.limits), {"of_queue": queue, **values})
 
     def _changed(self, queue: str) -> None:
-        """Wake the workers of a locked queue. Without any limit, it gets the short path back."""
+        """Wake the queue's workers, and delete its locked row if no limit is left, so that claims are fast again."""
         limits = self.tables.limits
         if any(row.is_empty() for row in self.of_queues([queue]).values()):
             self.execute(sa.delete(limits).where(limits.c.queue == queue))

@@ -156,7 +156,7 @@ class _RequestState(_ImpatientState):
     answer_to: Callable[[Task], str | None]
     events: Mapping[str, Payload] | None
     looks_left = 20
-    """A claim passes over a task while a late renewal locks its row. But that of a paused queue never comes."""
+    """Claims skip a task while a late renewal locks it, so look again. The bound is for tasks of paused queues."""
 
     def has_open(self) -> bool:
         is_open = self.queue.explain(self.task_id).task.state in states.TASK_OPEN

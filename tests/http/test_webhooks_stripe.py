@@ -23,7 +23,7 @@ def test_14_18_the_secret_must_come_from_stripe(queue):
 
 
 def test_14_18_the_body_has_the_id_and_the_name(api, queue):
-    """The id alone marks a duplicate, and the filters and the title work as for other kinds."""
+    """A delivery with a known id is a duplicate. Filters and titles work as they do for other kinds of webhook."""
     hook = stripe(queue, events=["invoice"], fields=["data"], title="{type} {id}")
     status, answer = post(api, hook, PAID)
     task = queue.task(answer["task"])

@@ -41,12 +41,12 @@ def test_17_2_and_17_4_eight_processes_keep_the_limits(command, database_url):
         for _ in range(4):
             frozen, killed = chance.sample(range(8), 2)
             signal_all(workers[frozen], signal.SIGSTOP)
-            time.sleep(1.3)
+            time.sleep(1.3)  # Longer than a lease.
             signal_all(workers[frozen], signal.SIGCONT)
             signal_all(workers[killed], signal.SIGKILL)
             workers[killed] = start()
-            time.sleep(2)
-        wait_for(lambda: time.sleep(0.3) or not queue.has_open())
+            time.sleep(2)  # The workers run undisturbed until the next fault.
+        wait_for(lambda: time.sleep(0.3) or not queue.has_open())  # Rare polls leave the database to the workers.
         assert queue.counts().ended["done"] == 300
     rows = read_queue(Place(database_url))
     assert list(violations(rows, LIMITS)) == []

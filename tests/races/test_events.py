@@ -21,14 +21,14 @@ def waits(payload, task):
 def test_18_2_a_retry_sees_the_event_that_it_has_waited_for(queue, other, race):
     task_id = started(queue, waits)
     queue.cancel(task_id)
-    _, retry = race(lambda mine: mine.emit("paid", to="request"), lambda: other.retry(task_id))
+    _, retry = race(lambda methods: methods.emit("paid", to="request"), lambda: other.retry(task_id))
     assert queue.task(retry.task_id).state == "pending"
 
 
 def test_18_2_an_event_sees_the_wait_that_it_has_waited_for(queue, open_queue, race):
     task_id, other = started(queue, waits), open_queue(principal="shop")
     queue.cancel(task_id)
-    retry, _ = race(lambda mine: mine.retry(task_id), lambda: other.emit("paid", to="request"))
+    retry, _ = race(lambda methods: methods.retry(task_id), lambda: other.emit("paid", to="request"))
     assert queue.task(retry.task_id).state == "pending"
 
 

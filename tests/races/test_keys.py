@@ -135,5 +135,5 @@ def test_12_11_a_task_is_claimed_or_replaced_and_never_both(open_queue, other, r
 
 def test_12_10_of_two_unique_messages_at_once_one_is_skipped(queue, other, race):
     first, second = (envelope(name, key="k", if_open="unique") for name in "ab")
-    race(lambda mine: mine.receive(first, AUTH), lambda: other.receive(second, AUTH))
+    race(lambda methods: methods.receive(first, AUTH), lambda: other.receive(second, AUTH))
     assert [task.state for task in queue.tasks(newest=False)] == ["pending", "cancelled"]

@@ -20,7 +20,7 @@ def queue(open_queue):
 def test_17_2_a_claim_counts_the_one_that_it_has_waited_for(queue, other, race, limits, commit):
     queue.limit("default", **limits)
     queue.send_all([Message("default", {})] * 3)
-    _, second = race(lambda mine: mine.claim("a"), lambda: other.claim("b"), commit=commit)
+    _, second = race(lambda methods: methods.claim("a"), lambda: other.claim("b"), commit=commit)
     second = second or other.claim("b")  # On a slow machine, it may have given up its wait.
     assert (second is None) == commit
 

@@ -213,7 +213,7 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
 
 
 def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
-    """Whether [limit] is a worker of that name, as it was for earlier releases."""
+    """Whether this table defines a worker named "limit", which files written for earlier releases may do."""
     return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
 

@@ -53,7 +53,7 @@ class SuspensionRepository(Repository):
         inbox = MessageRepository(self.unit)
         self._check_limits(caller, step, inbox.room_in_chain(caller.root or caller.number))
         step = self._with_final_ids(caller, step)
-        if step.kind is StepKind.WAIT:  # Only the events of its own queue are for a task.
+        if step.kind is StepKind.WAIT:  # A task can wait only for events that are emitted to its own queue.
             step = replace(step, messages=[replace(wait, queue=row.queue) for wait in step.messages])
         self.steps.add(row, step)
         inbox.receive([replace(make_child(message, caller), caller=caller) for message in step.messages])

@@ -227,6 +227,7 @@ def test_17_7_a_worker_waits_for_a_limit_without_spinning(engine, limits):
         thread = threading.Thread(target=worker.run)
         thread.start()
         try:
+            # Poll rarely, because the commits of these polls are counted too.
             wait_for(lambda: time.sleep(0.2) or not queue.has_open())
         finally:
             worker.stop()
