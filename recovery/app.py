@@ -12,12 +12,10 @@ from recovery import handlers
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.cron import Cron
-from recovery.model.durations import Duration
 from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFunction
-from recovery.model.inputs.schedules import NAME_BYTES_MAX
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, ReplyTo
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Duration, ReplyTo
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
-from recovery.model.schedules import FUNCTION_PREFIX
+from recovery.model.schedules import FUNCTION_PREFIX, NAME_BYTES_MAX
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
 from recovery.model.workflows.approvals import check_guard
 from recovery.storage.settings import Backoff, checked_backoff

@@ -25,10 +25,9 @@ from typing import Any, Final, Protocol
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
-from recovery.model.durations import Duration, as_seconds
 from recovery.model.inputs.costs import checked_usd, dollars
 from recovery.model.logs import Log, checked_progress, storable_end
-from recovery.model.messages import Claim, Message
+from recovery.model.messages import Claim, Duration, Message, as_seconds
 from recovery.model.validation import checked_delay, safe_text
 from recovery.storage.backends import is_database_error
 from recovery.storage.log import logger

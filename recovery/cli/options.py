@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import os
 import re
+import sqlite3
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
 
 import typer
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
-from recovery.cli.input.local_file import default_url_with_hint
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.canonical import REPLY_PREFIX, reply_id
 from recovery.model.fields import parse_span
@@ -27,6 +28,35 @@ from recovery.storage.urls import read_url, without_secrets
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
 DEFAULT: Final = "  [default: RECOVERY_URL, else recovery.db in your data folder]"
+FILE: Final = Path("recovery.db")
+"""The default database of release 905cba8."""
+
+
+def default_url_with_hint() -> str:
+    """Return the database of a command without --url. Say so if the current folder has another one."""
+    url = url_or_default(None)
+    is_named = os.environ.get("RECOVERY_URL", "").strip()
+    if not is_named and _is_ours() and FILE.resolve() != Path(url.removeprefix("sqlite:///")).resolve():
+        print(
+            f"Note: this command uses the database in your data folder, not ./{FILE}.\n"
+            f"To use that file, add --url sqlite:///{FILE} or set RECOVERY_URL.",
+            file=sys.stderr,
+        )
+    return url
+
+
+def _is_ours() -> bool:
+    try:
+        # Without `immutable`, SQLite would create a log beside a file that may be another program's.
+        how = "mode=ro" if Path(f"{FILE}-wal").exists() else "immutable=1"
+        if not FILE.is_file():
+            return False
+        with closing(sqlite3.connect(f"file:{FILE}?{how}", uri=True, timeout=0)) as connection:
+            return bool(
+                connection.execute("SELECT 1 FROM sqlite_master WHERE name GLOB '*recovery_version'").fetchall()
+            )
+    except (sqlite3.Error, OSError):
+        return False
 
 
 def _url(text: str, callback: Callable[[str], str]) -> Any:

@@ -1,4 +1,4 @@
-"""Forms of a handler that only 905cba8 took."""
+"""How handlers of earlier releases are called, and what they expect of their `claim`."""
 
 from __future__ import annotations
 
@@ -26,3 +26,9 @@ def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
         return handler
     warn("A handler that takes only the claim", "Write handler(payload, claim).")
     return lambda _payload, claim: handler(claim=claim)
+
+
+def update_in_place(claim: object, **fields: object) -> None:
+    """Change the claim that a handler got as an argument. There is no other way to give it a new fence."""
+    for name, value in fields.items():
+        object.__setattr__(claim, name, value)

@@ -46,7 +46,7 @@ class FormerTaskMethods:
         self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
     ) -> Claim | None:
         from recovery.repositories import ClaimRepository, EndingRepository
-        from recovery.repositories.tasks.finishes import report_finish
+        from recovery.repositories.tasks.endings import report_finish
 
         units: Units = self._units
         item = Finish(*checked_finish(claim, result, units.settings.result_bytes_max))

@@ -6,8 +6,9 @@ So its routes are written down here, and whichever side is newer keeps to them.
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
@@ -112,3 +113,11 @@ def for_unnamed_steps(update: Update) -> Update:
     failed_step = None if update.is_wrapped else update.failed_step  # It would delete the steps after that one.
     step = update.step and replace(update.step, arguments=None)
     return replace(update, notes=None, step=step, failed_step=failed_step)
+
+
+def former_answer(headers: Mapping[str, str], method: str, path: str) -> Callable[[bytes], Any] | None:
+    """Return what turns the JSON of today's answer into the value that a client knows, or None if it knows today's."""
+    if not is_v1_client(headers) or (route := V1_ROUTES.get(f"{method} {path}")) is None:
+        return None
+    _, shape = route
+    return lambda body: trim_to_shape(json.loads(body), shape)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -22,9 +22,8 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from recovery.compat.fields import current_fields
-from recovery.errors import NotFound
-from recovery.http.health import HEALTH_PATH, Health
-from recovery.http.problems import NOT_FOUND, Problem
+from recovery.errors import NotFound, RecoveryError
+from recovery.http.problems import NOT_FOUND, Answer, Problem
 from recovery.http.requests import owner_prefix
 from recovery.model.access.webhooks import PATH_PREFIX
 from recovery.model.encoding.canonical import task_id
@@ -48,6 +47,9 @@ POLLS_MAX: Final = 2
 REMEMBERED_MAX: Final = 1_000
 TASK_FIELDS: Final = tuple(name for name in current_fields(Task) if name != "task_id")
 FIRST_CHARACTERS: Final = re.compile("[0-9a-f]{8,63}")
+HEALTH_PATH: Final = "/healthz"
+FRESH_SECONDS: Final = 1.0
+PATIENCE_SECONDS: Final = 5.0
 
 
 class Service:
@@ -319,3 +321,28 @@ def shown(task: Task) -> dict[str, Any]:
     if task.state in TASK_ENDED:
         first |= {"result": task.result} if task.reason is None else {"reason": task.reason}
     return first | {name: getattr(task, name) for name in TASK_FIELDS}
+
+
+class Health:
+    """`/healthz`, which needs no token. However many ask, one thread reads the database at most once a second."""
+
+    def __init__(self, read_database: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        self._read_database = read_database
+        self._check: asyncio.Task[bool] | None = None
+        self._checked_at = 0.0
+
+    async def answer(self, _: Request) -> Response:
+        """Answer 200 if the database can be read, else 503."""
+        if self._check is None or (self._check.done() and time.monotonic() - self._checked_at > FRESH_SECONDS):
+            self._check, self._checked_at = asyncio.create_task(self._is_readable()), time.monotonic()
+        done, _pending = await asyncio.wait([self._check], timeout=PATIENCE_SECONDS)
+        if any(check.result() for check in done):
+            return Answer({"status": "ok"}, headers={"Cache-Control": "no-store"})
+        return Problem(503, "The database cannot be read.").response()
+
+    async def _is_readable(self) -> bool:
+        try:
+            await self._read_database()
+        except RecoveryError:
+            return False
+        return True

@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypedDict, Typ
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.durations import Duration
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
 from recovery.model.encoding.comparison import Loss
 from recovery.model.encoding.values import plain_argument
-from recovery.model.messages import FUNCTION_KEY, IfOpen, Message, ReplyTo, function_of
+from recovery.model.messages import FUNCTION_KEY, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import DURATION_OF, checked_time, is_text_key
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, astuple, dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum
-from typing import Any, ClassVar, Final, Literal, Protocol
+from typing import Any, ClassVar, Final, Literal, Protocol, TypeVar
 
 from recovery.compat.fields import complete_fields, former_field
-from recovery.model.durations import Duration
 from recovery.model.encoding import canonical
 from recovery.model.queue_limits import QueueLimit
 
@@ -23,6 +22,13 @@ AWAITED_KEY: Final = "recovery:events"
 """The key of a wait's payload that lists the names of its events."""
 FUNCTION_KEY: Final = "recovery:function"
 """The key of a payload that names a task function. No parameter can have this name."""
+Duration = float | timedelta
+T = TypeVar("T")
+
+
+def as_seconds(value: T | timedelta) -> T | float:
+    """Return the seconds of a timedelta, and anything else as it is."""
+    return timedelta.total_seconds(value) if isinstance(value, timedelta) else value
 
 
 class DefaultNumber(int):

@@ -1,9 +1,18 @@
-"""A schedule, as callers get it back."""
+"""A schedule, as callers get it back, and the checks of a new one."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import time
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.cron import Cron
+from recovery.model.encoding.canonical import canonical_json
+from recovery.model.fields import one_of
+from recovery.model.inputs.messages import Limits, listed_message
+from recovery.model.messages import Message
+from recovery.model.validation import checked_text
 
 ONCE: Final = "once"
 SKIP: Final = "skip"
@@ -13,6 +22,8 @@ FUNCTION_PREFIX: Final = "cron:"
 """How the name of a schedule begins that a task function declares."""
 LATE_SECONDS: Final = 60.0
 """A time that nobody has fired for this long is missed."""
+NAME_BYTES_MAX: Final = 100
+"""The name and a time stand together in a message id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,3 +75,33 @@ class Schedule:
         return self.question is not None and bool(self.skips) and self.skips[-1].last_at > (self.last_at or 0)
 
     title: str | None = field(default=None, repr=False)
+
+
+def checked_schedule(
+    name: str, cron: str, message: Message, zone: str, missed: str, overlap: bool, settings: Limits
+) -> dict[str, Any]:
+    """Return the columns that define a schedule. Raises InvalidEnvelope, or Misconfigured without a principal."""
+    if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
+        sentence = f"name must have at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
+        raise InvalidEnvelope(sentence, field="name", limit=NAME_BYTES_MAX)
+    if type(overlap) is not bool:
+        raise InvalidEnvelope("overlap must be True or False.", field="overlap")
+    if type(message) is not Message:
+        raise InvalidEnvelope("message must be a Message(queue, payload).", field="message")
+    for option in ("message_id", "deadline", "run_at", "traceparent"):
+        if getattr(message, option) is not None:
+            raise InvalidEnvelope(
+                f"{option} cannot be the same for each task of a schedule. Leave it out.", field=option
+            )
+    checked = replace(listed_message(message, "message", settings), traceparent=None)
+    times = Cron(cron, zone)
+    times.next_after(time.time())
+    return {
+        "name": name,
+        "cron": times.expression,
+        "zone": zone,
+        "missed": one_of((ONCE, SKIP)).check(missed, "missed"),
+        "overlap": overlap,
+        "options": canonical_json(replace(checked, title=None).changed_options()),
+        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", "title")},
+    }

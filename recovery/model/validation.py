@@ -13,10 +13,9 @@ from enum import StrEnum
 from typing import Any, Final, TypeGuard
 
 from recovery.errors import InvalidEnvelope, RecoveryError
-from recovery.model.durations import as_seconds
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.encoding.conversion import Conversion, is_model
-from recovery.model.messages import DEFAULT_QUEUES
+from recovery.model.messages import DEFAULT_QUEUES, as_seconds
 
 KEY_BYTES_MAX: Final = 128
 NAMES_MAX: Final = 32

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -20,15 +22,9 @@ from recovery.model.inputs.costs import RequestCost
 from recovery.model.messages import Notice, Reply, Task, Transition
 from recovery.model.options import describe_options
 from recovery.model.suggestions import in_quotes
+from recovery.model.workflows.approvals import YES
 from recovery.model.workflows.steps import REMARKS, Note, StepNote
-from recovery.operations.approval_status import (
-    about_approval,
-    approval_comment,
-    awaited_approval,
-    comment_in,
-)
 from recovery.operations.attention import obstacle_in
-from recovery.operations.key_stories import place_in_line
 from recovery.operations.listing import find_task
 from recovery.operations.repeats import Repeats, folded
 from recovery.operations.step_status import (
@@ -38,19 +34,22 @@ from recovery.operations.step_status import (
     uncertain_calls,
     waiting_for,
 )
-from recovery.repositories import LimitRepository, LookupRepository, ReplyRepository, Unit
+from recovery.repositories import KeyRepository, LimitRepository, LookupRepository, ReplyRepository, Unit
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import (
+    COMMENT,
     RESOLVE,
+    EntryRow,
+    JournalEntryRepository,
     TimedEntryRow,
 )
 from recovery.repositories.journal import CLOSED, NEW, RETRIED, history_of, numbered
-from recovery.repositories.rows import ReplyRow
+from recovery.repositories.rows import ReplyRow, StoredTaskRow
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.queries import as_task
 from recovery.repositories.tasks.retry_plans import RetryPlanRepository, call_title, has_ended_badly
 from recovery.repositories.workflows.step_calls import TEXT_CHARACTERS
-from recovery.repositories.workflows.step_notes import notes_in
+from recovery.repositories.workflows.steps import notes_in
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import is_running
 from recovery.storage.settings import Settings
@@ -410,3 +409,48 @@ def _line(change: Transition | Repeats[Transition]) -> str:
     why = f": {change.reason}" if change.reason else ""
     at = datetime.fromtimestamp(change.at).isoformat(" ", "milliseconds")
     return f"{at}  {change.subject} {change.from_state} -> {change.to_state}{who}{why}"
+
+
+def place_in_line(unit: Unit, row: StoredTaskRow) -> str | None:
+    """Say what a blocked task waits for. The task of another sender is not named (clause 6.9)."""
+    if row.state != states.BLOCKED or row.key is None or row.deadline <= row.now:
+        return None
+    holder, ahead = KeyRepository(unit).ahead_of(row)
+    if holder is None or holder.state in states.TASK_ENDED:
+        return "the task that held its key has ended; a running worker passes the key on within a minute"
+    is_own = holder.sender == row.sender
+    name = f"task {holder.task_id[:12]}, which is {holder.state}" if is_own else "another sender's task"
+    others = f", and {ahead:,} blocked task{'s' * (ahead > 1)}" if ahead else ""
+    return f"it waits for its key behind {name}{others}"
+
+
+def about_approval(questions: Sequence[StoredTaskRow]) -> str:
+    """Return the end of a sentence that says who gave the last yes, if anybody has."""
+    if (question := _last_yes(questions)) is None:
+        return ""
+    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(question.ended_at))
+    void = "" if question is questions[-1] else ", but that yes no longer counts"
+    return f"; approved by {question.owner!r} at {when}{void}"
+
+
+def approval_comment(unit: Unit, questions: Sequence[StoredTaskRow]) -> str | None:
+    """Return what was written beside the last yes."""
+    question = _last_yes(questions)
+    return None if question is None else comment_in(JournalEntryRepository(unit).of_message(question.number))
+
+
+def comment_in(entries: Sequence[EntryRow]) -> str | None:
+    """Return what was written beside the answer to a question, given its journal."""
+    return next((entry.reason for entry in entries if entry.subject == COMMENT), None)
+
+
+def _last_yes(questions: Sequence[StoredTaskRow]) -> StoredTaskRow | None:
+    answered = (question for question in reversed(questions) if question.state == states.DONE)
+    return next((question for question in answered if json.loads(question.result or "null") == YES), None)
+
+
+def awaited_approval(row: StoredTaskRow, questions: Sequence[StoredTaskRow]) -> str | None:
+    """Say whose approval a task waits for, if it does."""
+    if row.state != states.SUSPENDED or row.is_late() or not questions or questions[-1].state != states.ASKED:
+        return None
+    return f"it waits for the approval of {questions[-1].queue!r}; see: recovery show {questions[-1].task_id[:12]}"

@@ -1,11 +1,12 @@
-"""Delete what is old, and copy or replace a SQLite database."""
+"""Sweep up after cancellations and crashes, delete what is old, and copy or replace a SQLite database."""
 
 from __future__ import annotations
 
 import os
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -13,13 +14,22 @@ from typing import Any, Final, TypeVar
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, SchemaMismatch
-from recovery.repositories import RetentionRepository, Unit, WorkerRepository
+from recovery.repositories import (
+    CallerRepository,
+    EndingRepository,
+    KeyRepository,
+    RetentionRepository,
+    Unit,
+    WorkerRepository,
+)
+from recovery.repositories.public import Units
+from recovery.repositories.tasks.cancellations import CALLERS_MAX, cancel_calls
 from recovery.storage import backends
 from recovery.storage.backends.sqlite import copies as sqlite_copies
 from recovery.storage.migrate import log, migrate
 from recovery.storage.schema import tables
 from recovery.storage.settings import Settings, data_folder, make_data_folder, url_or_default
-from recovery.storage.transactions import Transactions
+from recovery.storage.transactions import Transactions, Work
 
 R = TypeVar("R")
 REST: Final = 15.0
@@ -29,6 +39,7 @@ REST_WHEN_BEHIND: Final = 1.0
 REST_FOR_RECEIPTS: Final = 1.0
 BEHIND_SECONDS: Final = 120.0
 """`purge` is behind while it deletes tasks that it could have deleted this long ago."""
+T = TypeVar("T")
 
 
 def purge(transactions: Transactions, settings: Settings, report: Callable[[int], object]) -> int:
@@ -157,3 +168,26 @@ def _translated(engine: sa.Engine, work: Callable[[], Any]) -> Any:
         if not backends.is_database_error(error):
             raise
         raise backends.translate(backends.backend_of(engine), error, "work") from error
+
+
+def sweep(transactions: Transactions, settings: Settings) -> None:
+    """Cancel open calls whose caller has ended, wake suspended tasks that have no open call, and pass on keys."""
+
+    def callers(connection: sa.Connection) -> CallerRepository:
+        return CallerRepository(Unit(connection, settings))
+
+    def in_batches(find: Work[Sequence[T]], mend: Callable[[Sequence[T], sa.Connection], None]) -> None:
+        overlooked = transactions.read(find, by_index=True)
+        for first in range(0, len(overlooked), CALLERS_MAX):
+            transactions.write(partial(mend, overlooked[first : first + CALLERS_MAX]), repeatable=True)
+
+    ended = transactions.read(lambda connection: callers(connection).ended_with_open_calls(), by_index=True)
+    cancel_calls(Units(transactions, settings), ended, None)
+    in_batches(
+        lambda connection: callers(connection).suspended_without_calls(),
+        lambda numbers, connection: callers(connection).wake(numbers),
+    )
+    in_batches(
+        lambda connection: KeyRepository(Unit(connection, settings)).abandoned(),
+        lambda names, connection: EndingRepository(Unit(connection, settings)).pass_keys(names),
+    )

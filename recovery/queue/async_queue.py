@@ -16,8 +16,7 @@ import sqlalchemy as sa
 
 from recovery.compat.sessions import HasAsyncSession
 from recovery.errors import BatchFailed, Misconfigured
-from recovery.model.durations import Duration
-from recovery.model.messages import Ack, Actor, AuthContext, Dispatched, Envelope, Task
+from recovery.model.messages import Ack, Actor, AuthContext, Dispatched, Duration, Envelope, Task
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods, Awaiting, awaited
 from recovery.queue.joining import AsyncBind, AsyncJoined

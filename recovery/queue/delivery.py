@@ -17,8 +17,7 @@ from recovery.errors import (
     Unauthorized,
     Unavailable,
 )
-from recovery.model.durations import Duration, as_seconds
-from recovery.model.messages import Delivery, Dispatched, Receipt
+from recovery.model.messages import Delivery, Dispatched, Duration, Receipt, as_seconds
 from recovery.model.validation import safe_text
 from recovery.storage.backends import is_database_error
 

@@ -14,12 +14,12 @@ import sqlalchemy as sa
 
 from recovery.compat.sessions import HasSession
 from recovery.errors import BatchFailed, Misconfigured, StatementFailed
-from recovery.model.durations import Duration
 from recovery.model.messages import (
     Ack,
     Actor,
     AuthContext,
     Dispatched,
+    Duration,
     Envelope,
     Reconciled,
     Task,

@@ -6,12 +6,11 @@ import json
 from dataclasses import asdict, fields
 from typing import Any
 
-from recovery.model.durations import Duration
 from recovery.model.exchange import Update
 from recovery.model.inputs.claims import checked_claim
 from recovery.model.inputs.costs import RunCost
 from recovery.model.inputs.messages import NewMessage
-from recovery.model.messages import AWAITED_KEY, Claim
+from recovery.model.messages import AWAITED_KEY, Claim, Duration
 from recovery.model.validation import checked_delay
 from recovery.model.workflows.steps import NewStep, StepKind
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import ssl
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -15,13 +17,14 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError, ProtocolError, Pr
 
 from recovery import errors
 from recovery.compat.wire import PROTOCOL_HEADER
+from recovery.errors import Misconfigured
 from recovery.model.messages import Claim
 from recovery.queue.waking import CANCELLATIONS
 from recovery.remote.connections import Connections
 from recovery.remote.protocol import PROTOCOL
-from recovery.remote.tokens import read_token, with_token
 from recovery.storage.backends import BUSY_SECONDS
 from recovery.storage.log import warn_once
+from recovery.storage.settings import service_token, service_token_file
 
 ANSWER_SECONDS: Final = 30.0
 """How long an answer may take."""
@@ -32,6 +35,8 @@ REPEAT: Final = "The answer of the service was lost. Do the same again, with the
 HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
 """What the service answers if it has understood the request."""
+FILE_OPTION: Final = "token_file"
+TOKEN_BYTES_MAX: Final = 1_024
 
 
 class Refused(Exception):
@@ -218,3 +223,30 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
     }
     refused = errors.InvalidEnvelope(sentence, field=problem.get("field", ""), limit=problem.get("limit"))
     return by_status.get(refusal.status, refused)
+
+
+def with_token(url: sa.URL) -> sa.URL:
+    """Return a URL that has the token or names its file, so that another process needs nothing else."""
+    if url.password or FILE_OPTION in url.query:
+        return url
+    if file := (service_token_file() or "").strip():
+        return url.update_query_dict({FILE_OPTION: str(Path(file).absolute())})
+    return url.set(username="", password=(service_token() or "").strip())
+
+
+def read_token(url: sa.URL) -> str:
+    """Return the token of such a URL. A file is read anew each time. Raises Misconfigured."""
+    token, remedy = str(url.password or ""), "Set RECOVERY_TOKEN to"
+    if not token and FILE_OPTION in url.query:
+        remedy = "The file in RECOVERY_TOKEN_FILE must hold only"
+        try:
+            with Path(str(url.query[FILE_OPTION])).open("rb") as file:
+                data = file.read(TOKEN_BYTES_MAX + 1)
+        except OSError as error:  # The name is not shown: it may be the token, put in the wrong variable.
+            raise Misconfigured(f"The file in RECOVERY_TOKEN_FILE cannot be read: {error.strerror}.") from None
+        if len(data) > TOKEN_BYTES_MAX:
+            raise Misconfigured(f"The file in RECOVERY_TOKEN_FILE has over {TOKEN_BYTES_MAX} bytes, so it is no token.")
+        token = data.decode(json.detect_encoding(data), errors="replace")  # PowerShell writes UTF-16.
+    if not re.fullmatch("[!-~]+", token.strip()):
+        raise Misconfigured(f"A service needs a token. {remedy} what `recovery token create` prints.")
+    return token.strip()

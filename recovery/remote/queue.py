@@ -25,12 +25,10 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
-from recovery.model.durations import Duration
 from recovery.model.encoding import canonical
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.inputs.messages import STORED, NewMessage, checked_message, following_messages, own_message
-from recovery.model.inputs.queue_limits import checked_limits
 from recovery.model.logs import Log
 from recovery.model.messages import (
     DEFAULT_QUEUE,
@@ -41,6 +39,7 @@ from recovery.model.messages import (
     Actor,
     AuthContext,
     Claim,
+    Duration,
     Envelope,
     IfOpen,
     Message,
@@ -81,6 +80,7 @@ from recovery.repositories.arguments import (
     messages_to_send,
     task_filter,
 )
+from recovery.repositories.limits import checked_limits
 from recovery.repositories.tasks.retries import bulk_refusal
 from recovery.repositories.tasks.retry_plans import call_title, only_attempt_warning
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import math
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, replace
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -14,11 +15,12 @@ from urllib.parse import urlencode
 import sqlalchemy as sa
 
 from recovery.compat.wire import for_unnamed_steps, without_step_facts
-from recovery.errors import Misconfigured, NotFound
+from recovery.errors import InvalidEnvelope, Misconfigured, NotFound
 from recovery.model.encoding.canonical import NOTICE_PREFIX
 from recovery.model.exchange import Exchange, Exchanged
 from recovery.model.messages import Actor, Claim, Delivery, Task
 from recovery.model.states import TASK_ENDED
+from recovery.model.traces import untraced
 from recovery.model.validation import checked_names
 from recovery.model.workflows.approvals import Decision, Guard
 from recovery.model.workflows.steps import NewStep, StepItem
@@ -28,12 +30,15 @@ from recovery.queue.waking import Wake, Watching
 from recovery.remote.bodies import claim_body, cost_body, identity_body, update_body
 from recovery.remote.protocol import APPROVALS, NAMED_STEPS, QUEUE_LIMITS, STEP_FACTS, from_json, in_path
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
-from recovery.remote.waking import long_polling
 from recovery.storage.log import warn_once
 
 WATCH_SECONDS: Final = 20.0
 WATCHED_ENDS_MAX: Final = 16
 """How many coroutines in `wait` get a long poll, which takes a thread. Any others only poll."""
+REST_SECONDS: Final = (0.02, 0.25)
+"""The pause after an answer: at first, and at most while the answers come at once because the worker is behind."""
+RETRY_SECONDS: Final = 1.0
+OLDER_SERVICE_SECONDS: Final = 60.0
 
 
 class RemoteRuntime(Runtime):
@@ -160,3 +165,32 @@ class RemoteRuntime(Runtime):
     def _use_notice(self, verb: str, notice: Delivery, fields: dict[str, Any]) -> Any:
         claim = Claim(notice.reply_id.removeprefix(NOTICE_PREFIX), notice.owner, notice.fence, 0, None, 0.0, 0.0)
         return self._service.call("POST", f"/notices/{verb}", {"claim": claim_body(claim), **fields}, claim=claim)
+
+
+@contextmanager
+def long_polling(poll: Callable[[], object], wake: Callable[[], object]) -> Iterator[None]:
+    """While the block runs, call `wake` whenever `poll` returns something. The last request is left to end alone."""
+    ended = threading.Event()
+
+    @untraced()
+    def repeat() -> None:
+        shortest, longest = REST_SECONDS
+        rest_seconds = 0.0
+        while not ended.wait(rest_seconds):
+            began = time.monotonic()
+            try:
+                answer = poll()
+            except Exception as error:  # noqa: BLE001 - the caller's own poll reports an outage
+                rest_seconds = OLDER_SERVICE_SECONDS if isinstance(error, NotFound | InvalidEnvelope) else RETRY_SECONDS
+                continue
+            has_waited = time.monotonic() - began > shortest
+            rest_seconds = shortest if has_waited else min(rest_seconds + shortest, longest)
+            if answer and not ended.is_set():
+                with suppress(Exception):  # Its event loop may have closed.
+                    wake()
+
+    threading.Thread(target=repeat, name="recovery-watch", daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()

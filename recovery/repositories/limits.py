@@ -13,11 +13,12 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
+from recovery.errors import InvalidEnvelope
 from recovery.model import states
+from recovery.model.access.rates import checked_rate
 from recovery.model.fields import shortened
-from recovery.model.inputs.queue_limits import checked_limits
-from recovery.model.queue_limits import HOLD_SECONDS_MAX, Pace, QueueLimit
-from recovery.model.validation import BATCH_MAX
+from recovery.model.queue_limits import HOLD_SECONDS_MAX, RUNNING_MAX, Pace, QueueLimit
+from recovery.model.validation import BATCH_MAX, checked_int, checked_text
 from recovery.repositories.base import Repository, among_parameter, first_by, is_among
 from recovery.repositories.rows import Row, TaskRow
 from recovery.storage import topics
@@ -254,3 +255,13 @@ def _delete_free_slots(tables: Tables) -> sa.Delete:
 def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.Insert:
     """A task that runs again may still have its row."""
     return insert_new(slots, "queue", "number")
+
+
+def checked_limits(queue: object, rate: str | None, running: object, fair: object) -> str:
+    """Check the limits of a queue, and return its name. Raises InvalidEnvelope."""
+    checked_rate(rate)
+    if running is not None:
+        checked_int(running, "running", 1, RUNNING_MAX)
+    if type(fair) is not bool:
+        raise InvalidEnvelope("fair must be True or False.", field="fair")
+    return checked_text(queue, "queue")

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 from recovery.compat.deprecation import takes_settle
 from recovery.compat.methods import FormerOutboxMethods
 from recovery.compat.paths import former_module
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import NOTICE_PREFIX, REPLY_PREFIX
 from recovery.model.messages import (
     Actor,
     Delivery,
+    Duration,
     Reply,
 )
 from recovery.repositories.public import PublicRepository

@@ -11,7 +11,6 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, NotFound, WrongState
 from recovery.model import states
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import (
     REPLY_PREFIX,
     own_message_id,
@@ -20,7 +19,7 @@ from recovery.model.encoding.canonical import (
     retried_task_id,
     task_id,
 )
-from recovery.model.messages import Delivery, Reply
+from recovery.model.messages import Delivery, Duration, Reply
 from recovery.model.validation import checked_delay, checked_int, checked_names, checked_text, is_text_key, safe_text
 from recovery.repositories.base import Change, Repository, first_by
 from recovery.repositories.entries import REPLAY, REPLY, JournalEntryRepository, Kind

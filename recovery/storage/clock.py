@@ -9,7 +9,7 @@ from typing import Final
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
-from recovery.model.durations import Duration
+from recovery.model.messages import Duration
 from recovery.model.validation import TIME_MAX, checked_seconds
 from recovery.storage.backends.sql import server_time
 

@@ -7,6 +7,7 @@ may be inherited calls `notice_fork` first.
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from typing import Any, Final, Protocol
@@ -75,3 +76,9 @@ def on_checkout(driver: Any, record: Any, pooled: Any) -> None:
 
 
 os.register_at_fork(after_in_child=notice_fork)
+
+
+def is_patched(module: str) -> bool:
+    """Whether gevent has patched a module of the standard library. This does not import gevent."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched(module))

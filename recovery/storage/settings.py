@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery.compat.fields import complete_fields, former_field, join_backoff_names
 from recovery.compat.settings import FormerSettings
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.durations import Duration, as_seconds
+from recovery.model.messages import Duration, as_seconds
 from recovery.model.validation import JSON_BYTES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text
 from recovery.storage.backends import BUSY_SECONDS, Backend
 from recovery.storage.clock import ManualClock

@@ -9,8 +9,7 @@ from typing import Final
 
 from recovery.app import FunctionRoutes, schedule_name
 from recovery.errors import Busy, InvalidEnvelope, Misconfigured, RecoveryError
-from recovery.model.inputs.schedules import checked_schedule
-from recovery.model.schedules import ONCE
+from recovery.model.schedules import ONCE, checked_schedule
 from recovery.model.suggestions import suggested
 from recovery.operations.firing import ROW_LOCK_SECONDS
 from recovery.queue import Queue

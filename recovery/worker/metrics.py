@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import fcntl
+import math
+import mmap
 import os
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from errno import EADDRINUSE
 from functools import cache
 from typing import Any, Final
@@ -19,13 +21,15 @@ from recovery.model.overview import KINDS
 from recovery.model.states import TASK_PARKED
 from recovery.model.traces import untraced
 from recovery.queue import Queue
+from recovery.worker.background import background_thread
 from recovery.worker.execution.attempt import Kind, Outcome
 from recovery.worker.execution.slots import Slots
 from recovery.worker.loop import PAUSE_SECONDS, logger
 from recovery.worker.pool.processes import write_lines
-from recovery.worker.pool.pulses import Pulses
 
 BUCKETS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600, 21_600)
+BEAT_SECONDS: Final = 1.0
+FROZEN_SECONDS: Final = 10.0
 
 
 class AttemptPipe:
@@ -198,3 +202,31 @@ class _Collector:
         backlog = GaugeMetricFamily("recovery_replies_to_deliver", "Replies for those who collect them.")
         backlog.add_metric([], overview.replies_to_deliver)
         yield from (tasks, ages, replies, workers, attention, backlog)
+
+
+class Pulses:
+    """When each process was last able to run, in memory that all of them share. Create it before they fork."""
+
+    def __init__(self, count: int) -> None:
+        self._times = memoryview(mmap.mmap(-1, 8 * count)).cast("d")
+        for index in range(count):
+            self._times[index] = time.monotonic()
+
+    @contextmanager
+    def beating(self, number: int) -> Iterator[None]:
+        """Beat for the process with this number, from 1. One that has left the block is not frozen."""
+
+        def beat(has_ended: threading.Event) -> None:
+            while not has_ended.is_set():
+                self._times[number - 1] = time.monotonic()
+                has_ended.wait(BEAT_SECONDS)
+            self._times[number - 1] = math.inf
+
+        with background_thread("recovery-pulse", beat):
+            yield
+
+    def problem(self) -> str | None:
+        """Name a process that is frozen, if there is one."""
+        oldest = min(range(len(self._times)), key=self._times.__getitem__)
+        seconds = time.monotonic() - self._times[oldest]
+        return f"Worker process {oldest + 1} has been frozen for {seconds:.0f} s." if seconds > FROZEN_SECONDS else None

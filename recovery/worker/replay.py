@@ -26,6 +26,8 @@ from recovery.errors import (
     RateLimited,
     RecoveryError,
     Unauthorized,
+    chain_of,
+    failed_steps,
 )
 from recovery.model import states
 from recovery.model.encoding.display import printable
@@ -46,9 +48,7 @@ from recovery.model.workflows.steps import (
 )
 from recovery.model.workflows.stored_steps import Mismatch, StoredSteps, WantedStep
 from recovery.queue import Queue
-from recovery.worker.causes import chain_of, failed_steps
-from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Interruption
-from recovery.worker.execution.costs import store_costs
+from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Interruption, store_costs
 from recovery.worker.execution.open_transactions import has_connection, has_transaction_on
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 

@@ -17,15 +17,13 @@ from itertools import islice
 from typing import Any, Final, Literal, ParamSpec, Self, TypedDict, TypeVar, Unpack, overload
 
 from recovery import handlers
-from recovery.errors import InvalidEnvelope
-from recovery.model.durations import Duration
-from recovery.model.messages import Message, Payload
+from recovery.errors import InvalidEnvelope, chain_of
+from recovery.model.messages import Duration, Message, Payload
 from recovery.model.validation import BATCH_MAX
 from recovery.model.workflows.arguments import Subject, function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
 from recovery.model.workflows.stored_steps import WantedStep
 from recovery.worker import wanted_steps
-from recovery.worker.causes import chain_of
 from recovery.worker.replay import Replay, Step, value_of
 
 P = ParamSpec("P")

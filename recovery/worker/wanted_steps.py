@@ -10,9 +10,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.durations import Duration, as_seconds
 from recovery.model.inputs.messages import listed_message
-from recovery.model.messages import Message, function_of
+from recovery.model.messages import Duration, Message, as_seconds, function_of
 from recovery.model.validation import TIME_MAX, checked_text
 from recovery.model.workflows import new_steps
 from recovery.model.workflows.events import wait_content, wait_payload

@@ -19,13 +19,12 @@ from recovery import handlers
 from recovery.app import SLOTS_MAX, App, FunctionRoutes, Route
 from recovery.compat.worker import FormerWorkerMethods
 from recovery.errors import Misconfigured, RecoveryError
-from recovery.model.durations import Duration, as_seconds
-from recovery.model.messages import DEFAULT_QUEUES, Claim
+from recovery.model.messages import DEFAULT_QUEUES, Claim, Duration, as_seconds
 from recovery.model.validation import checked_int, checked_names
 from recovery.model.workflows.approvals import check_guard
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
-from recovery.storage.greenlets import is_patched
+from recovery.storage.forks import is_patched
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores

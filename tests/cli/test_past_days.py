@@ -11,8 +11,8 @@ from tests.plugins.ports import free_port
 
 DAY_SECONDS = 86_400
 PURGING_AT_ONCE = """
-import runpy, recovery.worker.pool.purging as purging
-purging.PURGE_SECONDS = 1
+import runpy, recovery.worker.pool.pool as pool
+pool.PURGE_SECONDS = 1
 runpy.run_module("recovery", run_name="__main__")
 """
 

@@ -15,8 +15,8 @@ from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
 from recovery.cli.options import AsJson, Schema, TablePrefix, UrlOrService, opened
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line
-from recovery.model.inputs.queue_limits import checked_limits
 from recovery.model.suggestions import suggested
+from recovery.repositories.limits import checked_limits
 from recovery.storage.settings import is_service
 
 

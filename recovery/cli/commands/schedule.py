@@ -21,9 +21,8 @@ from recovery.model.cron import Cron, checked_zone
 from recovery.model.encoding.display import one_line
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.inputs.costs import dollars
-from recovery.model.inputs.schedules import checked_schedule
 from recovery.model.messages import DEFAULT_QUEUE, SENDER
-from recovery.model.schedules import MISSED, ONCE, OVERLAP
+from recovery.model.schedules import MISSED, ONCE, OVERLAP, checked_schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
 from recovery.storage.settings import Settings

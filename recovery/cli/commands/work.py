@@ -13,8 +13,7 @@ import typer
 
 from recovery import Queue, handlers
 from recovery.agents.coding.acp import KINDS
-from recovery.agents.coding.agent import AgentHandler
-from recovery.agents.coding.choice import choose_agent
+from recovery.agents.coding.agent import AgentHandler, choose_agent
 from recovery.agents.coding.places import checked_repository
 from recovery.agents.command import CommandHandler
 from recovery.agents.programs.pipeline import handing_on
@@ -36,8 +35,7 @@ from recovery.model.workflows.approvals import check_guard
 from recovery.storage.settings import LEASE_SECONDS, hide_urls, is_service
 from recovery.storage.urls import read_url
 from recovery.worker import FAILURES_MAX, metrics
-from recovery.worker.pool.config import PoolConfig
-from recovery.worker.pool.pool import WorkerPool
+from recovery.worker.pool.pool import PoolConfig, WorkerPool
 
 GRACE_SECONDS: Final = 5.0
 WORKER_ARGUMENTS: Final = {"queues": "queues", "--ask": "ask", "--then": "then"}

@@ -22,7 +22,7 @@ from recovery.model.suggestions import suggested
 from recovery.worker import Outcome
 from recovery.worker.execution.attempt import Kind
 from recovery.worker.loop import NO_ANSWER, logger
-from recovery.worker.pool.config import PoolConfig
+from recovery.worker.pool.pool import PoolConfig
 from recovery.worker.pool.processes import write_lines
 
 JSON_FIELDS: Final = ("task_id", "state", "fence", "attempt", "error")

@@ -23,9 +23,8 @@ from recovery.cli.commands.work import WorkOptions
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import call_with_retry, database_options, opened
 from recovery.cli.output.terminal import print_error
-from recovery.cli.up.file import STORED, TeamFile, described
+from recovery.cli.up.file import STORED, TeamFile, described, loose_ends
 from recovery.cli.up.members import Member, NamedMembers
-from recovery.cli.up.wiring import loose_ends
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import is_service
 from recovery.worker.pool.processes import Job, Note, Processes

@@ -8,7 +8,7 @@ from starlette import routing
 from starlette.requests import Request
 from starlette.responses import Response
 
-from recovery.compat.answers import former_answer
+from recovery.compat.wire import former_answer
 from recovery.http.context import Context
 from recovery.http.openapi import document
 from recovery.http.problems import Answer, answering_errors

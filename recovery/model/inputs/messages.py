@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import secrets
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
@@ -13,7 +13,6 @@ from recovery.model import states
 from recovery.model.encoding.canonical import fingerprint, own_message_id, retry_id, retry_message_id
 from recovery.model.encoding.canonical import task_id as make_task_id
 from recovery.model.encoding.conversion import is_model
-from recovery.model.inputs.limits import Limits
 from recovery.model.messages import (
     DEFAULT_QUEUE,
     SENDER,
@@ -31,6 +30,28 @@ STORED: Final = "stored"
 THEN_MAX: Final = 100
 THEN_PREFIX: Final = "recovery:then:"
 HOPS_MAX: Final = 2**31 - 1
+
+
+class Limits(Protocol):
+    """Who may send, and how much. `Settings` has these fields, and describes them."""
+
+    @property
+    def principal(self) -> str | None: ...
+
+    @property
+    def allowed_sources(self) -> Collection[str]: ...
+
+    @property
+    def attempts_max(self) -> int: ...
+
+    @property
+    def chain_tasks_max(self) -> int: ...
+
+    @property
+    def json_bytes_max(self) -> int: ...
+
+    @property
+    def result_bytes_max(self) -> int: ...
 
 
 class StoredMessage(Protocol):

@@ -7,12 +7,10 @@ from dataclasses import replace
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import task_id as make_task_id
 from recovery.model.fields import as_title
-from recovery.model.inputs.limits import Limits
-from recovery.model.inputs.messages import NewMessage, check_no_budget, listed_message
-from recovery.model.messages import AWAITED_KEY, DEFAULT_QUEUE, QUESTION_ATTEMPTS, SENDER, Message
+from recovery.model.inputs.messages import Limits, NewMessage, check_no_budget, listed_message
+from recovery.model.messages import AWAITED_KEY, DEFAULT_QUEUE, QUESTION_ATTEMPTS, SENDER, Duration, Message
 from recovery.model.validation import BATCH_MAX, TIME_MAX, checked_delay, checked_names, checked_text, encoded_json
 from recovery.model.workflows.arguments import as_json
 from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind

@@ -10,9 +10,8 @@ import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.access.rates import checked_rate
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import content_hash
-from recovery.model.messages import Access
+from recovery.model.messages import Access, Duration
 from recovery.model.validation import checked_names, checked_seconds, checked_text, is_text_key
 from recovery.repositories.access.rates import RateRepository
 from recovery.repositories.base import Repository

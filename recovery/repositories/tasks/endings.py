@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeAlias
 
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope
 from recovery.model import states
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.inputs.claims import Finish
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage, make_child
-from recovery.model.messages import Claim, Verdict
+from recovery.model.messages import Claim, Duration, Verdict
 from recovery.model.validation import checked_delay, safe_text
 from recovery.repositories.base import Change, Repository
 from recovery.repositories.entries import CANCEL, JournalEntryRepository, Kind
@@ -30,6 +30,9 @@ from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository
 from recovery.repositories.unit import Unit
 from recovery.storage.transactions import NeedsLongPath
+
+on_finish: ContextVar[Callable[[Claim], None] | None] = ContextVar("recovery.on_finish", default=None)
+"""Called with each claim that a method of the queue has finished. A worker sets it for its handlers."""
 
 
 class Finished(NamedTuple):
@@ -257,3 +260,9 @@ class EndingRepository(Repository):
         )
         sent = {tuple(child) for child in self.execute(children) if child.message_id.startswith(THEN_PREFIX)}
         return sent == {(message.message_id, message.fingerprint, message.reply_to) for message in then}
+
+
+def report_finish(claim: Claim) -> None:
+    """Call `on_finish`, if it is set."""
+    if (report := on_finish.get()) is not None:
+        report(claim)

@@ -11,7 +11,6 @@ from recovery.compat.deprecation import takes_settle
 from recovery.compat.methods import FormerTaskMethods
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model import states
-from recovery.model.durations import Duration
 from recovery.model.inputs.claims import Finish, checked_checkpoint, checked_finish
 from recovery.model.inputs.messages import following_messages
 from recovery.model.messages import (
@@ -20,6 +19,7 @@ from recovery.model.messages import (
     Actor,
     AuthContext,
     Claim,
+    Duration,
     Message,
     Payload,
     Retried,
@@ -31,8 +31,7 @@ from recovery.repositories.arguments import checked_page, limited, task_filter
 from recovery.repositories.public import PublicRepository
 from recovery.repositories.tasks.cancellations import CancellationRepository, cancel_calls
 from recovery.repositories.tasks.claims import ClaimRepository
-from recovery.repositories.tasks.endings import EndingRepository
-from recovery.repositories.tasks.finishes import report_finish
+from recovery.repositories.tasks.endings import EndingRepository, report_finish
 from recovery.repositories.tasks.lists import ListRepository
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.retries import RetryRepository

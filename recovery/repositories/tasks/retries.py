@@ -7,11 +7,10 @@ from typing import Any
 
 from recovery.errors import NotFound, RecoveryError, Unauthorized, WrongState
 from recovery.model import states
-from recovery.model.durations import Duration
 from recovery.model.encoding.canonical import own_message_id, retry_id
 from recovery.model.inputs.costs import BUDGET, RequestCost, dollars
 from recovery.model.inputs.messages import STORED
-from recovery.model.messages import Actor, AuthContext, Retried, Task
+from recovery.model.messages import Actor, AuthContext, Duration, Retried, Task
 from recovery.model.options import EXPIRES_IN_MAX
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_seconds, is_text_key
@@ -20,8 +19,7 @@ from recovery.repositories.rows import IdentifiedTaskRow, MessageRow, NamedTaskR
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.endings import EndingRepository
 from recovery.repositories.tasks.lookups import LookupRepository
-from recovery.repositories.tasks.new_retries import NewRetryRepository, Retry
-from recovery.repositories.tasks.retried_steps import RetriedStepRepository
+from recovery.repositories.tasks.new_retries import NewRetryRepository, RetriedStepRepository, Retry
 from recovery.repositories.tasks.retry_plans import RetryPlan, RetryPlanRepository, has_ended_badly
 from recovery.repositories.unit import Unit
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -14,19 +14,20 @@ from recovery.model.encoding.canonical import retry_id
 from recovery.model.exchange import Action, Update
 from recovery.model.messages import Claim
 from recovery.model.workflows.new_steps import StepRefused, check_number
-from recovery.model.workflows.steps import FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
+from recovery.model.workflows.steps import DIFFERENCES, FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
 from recovery.repositories.base import Repository
-from recovery.repositories.entries import TASK, JournalEntryRepository, comment_of
+from recovery.repositories.entries import TASK, EntryRow, JournalEntryRepository, comment_of
 from recovery.repositories.leases import fenced, state_columns, with_time
 from recovery.repositories.rows import NamedTaskRow, TaskRow
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.leases import UNKNOWN_TASK, TaskLeases, checked_resumable, resume_refusal_reason
 from recovery.repositories.tasks.lookups import LookupRepository
-from recovery.repositories.workflows.step_notes import StepNoteRepository
-from recovery.storage.schema import Tables
+from recovery.storage.schema import WARNING, Tables
 
 VALUE_CHARACTERS_MAX: Final = 4_096
 """A larger value is read only when a run reaches its step."""
+WARNINGS: Final = (*DIFFERENCES, Note.LATE)
+"""The notes that need attention."""
 
 
 class StepRepository(Repository):
@@ -165,3 +166,33 @@ def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
     ).add_columns(sa.func.coalesce(steps.c.is_cleanup, sa.false()), steps.c.forgotten_cleanups)
     items = items.where(steps.c.number == sa.bindparam("number")).order_by(steps.c.step, steps.c.item)
     return items.where(steps.c.step == sa.bindparam("step")) if of_one_step else items
+
+
+class StepNoteRepository(Repository):
+    """Stores notes. The same note on the same step again changes nothing."""
+
+    def add(self, row: TaskRow, notes: Iterable[StepNote]) -> None:
+        """Store the notes of a task."""
+        steps, journal, entries = self.tables.steps, self.tables.journal, []
+        common = {"number": row.number, "attempt": 0, "owner": "", "claimed_at": row.now, "ended_at": row.now}
+        for note in dict.fromkeys(notes):
+            if note.kind is Note.ADOPTED:
+                is_unnamed = (steps.c.number == row.number, steps.c.step == note.step, steps.c.name.is_(None))
+                self.connection.execute(sa.update(steps).where(*is_unnamed).values(name=note.name))
+                continue
+            if note.kind in (Note.MARKED, Note.UNMARKED):
+                is_its = (steps.c.number == row.number, steps.c.step == note.step)
+                self.connection.execute(sa.update(steps).where(*is_its).values(is_cleanup=note.kind is Note.MARKED))
+                continue
+            kind = WARNING if note.kind in WARNINGS else None
+            entry = {"subject": note.kind.value, "fence": note.step, "kind": kind, "reason": note.name or ""}
+            entries.append(common | entry)
+        if entries:
+            insert = self.backend.insert_new(journal, "number", "subject", "fence")
+            self.backend.insert(self.connection, insert, entries)
+
+
+def notes_in(entries: Iterable[EntryRow]) -> list[StepNote]:
+    """Return the notes among the journal entries of a task."""
+    kinds = {kind.value: kind for kind in Note}
+    return [StepNote(entry.fence, kinds[entry.subject]) for entry in entries if entry.subject in kinds]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured, StatementFailed
-from recovery.model.durations import Duration, as_seconds
+from recovery.model.messages import Duration, as_seconds
 from recovery.storage import forks, sqlalchemy_internals
 from recovery.storage.backends.base import (
     BEGIN_OPTION,

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 from weakref import WeakSet
 
-from recovery.compat.claims import update_in_place
+from recovery.compat.handlers import update_in_place
 from recovery.handlers import Postponed
-from recovery.model.exchange import Update, Updated
+from recovery.model.exchange import Exchange, Update, Updated
 from recovery.model.inputs.costs import USD_MAX, RunCost, run_of_handler
 from recovery.model.logs import Log
 from recovery.model.messages import Claim
 from recovery.model.workflows.steps import NewStep, StepNote
+from recovery.queue import Queue
 from recovery.worker.execution.callees import Callee
 
 if TYPE_CHECKING:
@@ -209,3 +210,12 @@ class Attempt:
         self.claim, self.renewed_at = replace(self.claim, fence=fence, lease_until=lease_until), now
         if self.ending is None:  # Later, an exchange may be comparing this object with a row that it read earlier.
             update_in_place(self.handlers_claim, fence=fence)
+
+
+def store_costs(queue: Queue, attempts: Iterable[Attempt]) -> None:
+    """Store what these attempts have reported since the last time, if anything."""
+    if reported := {attempt: attempt.costs for attempt in attempts if attempt.costs is not attempt.stored_costs}:
+        costs = [cost for attempt in reported for cost in attempt.run_costs()]
+        queue.runtime.exchange(Exchange(costs[0].claim.owner, costs=costs))
+        for attempt, stored in reported.items():
+            attempt.stored_costs = stored

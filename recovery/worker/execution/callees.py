@@ -10,9 +10,8 @@ from recovery import handlers
 from recovery.app import Route
 from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
-from recovery.model.durations import Duration, as_seconds
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
-from recovery.model.messages import Claim
+from recovery.model.messages import Claim, Duration, as_seconds
 from recovery.model.workflows.approvals import Guard
 
 

@@ -9,11 +9,11 @@ from typing import Final, TypeVar
 
 from recovery import handlers
 from recovery.app import FunctionRoutes, Route
-from recovery.compat.claims import update_in_place
+from recovery.compat.handlers import update_in_place
 from recovery.errors import Fenced, Misconfigured, RecoveryError
 from recovery.model import states
-from recovery.model.durations import Duration
 from recovery.model.exchange import LOCKED, Action, Exchange, Update, Updated
+from recovery.model.messages import Duration
 from recovery.model.workflows.approvals import Guard
 from recovery.queue import Queue
 from recovery.worker import endings

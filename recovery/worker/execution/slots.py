@@ -8,10 +8,9 @@ from typing import Final
 
 from recovery import handlers
 from recovery.app import FunctionRoutes, Route
-from recovery.model.durations import Duration
 from recovery.model.encoding.display import one_line
 from recovery.model.exchange import Declined, Demand
-from recovery.model.messages import FUNCTION_KEY, Claim
+from recovery.model.messages import FUNCTION_KEY, Claim, Duration
 from recovery.worker import endings
 from recovery.worker.execution.attempt import Attempt, Ending, Kind
 from recovery.worker.execution.callees import Callee

@@ -1,7 +1,8 @@
-"""What the scheduler, the completer and the keeper share. They know this state, and not the `Worker`."""
+"""What the scheduler, the completer and the keeper share, and the log record for the end of each attempt."""
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -11,11 +12,13 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from recovery.errors import Busy, RecoveryError
+from recovery.integrations.logs import TASK_FIELDS
+from recovery.model.encoding.display import one_line
 from recovery.model.messages import Claim
-from recovery.model.states import WORKER_STOPPED
+from recovery.model.states import FAILED, WORKER_STOPPED
 from recovery.queue import Queue
-from recovery.worker.execution.attempt import Attempt, Outcome, Stuck
-from recovery.worker.execution.outcome_log import log_outcomes
+from recovery.storage.log import lasting_logger
+from recovery.worker.execution.attempt import Attempt, Kind, Outcome, Stuck
 from recovery.worker.execution.slots import Slots
 from recovery.worker.loop import PAUSE_SECONDS, Lifecycle, logger
 from recovery.worker.pool.ledger import Ledger
@@ -26,6 +29,11 @@ ONE_WRITER: Final = (
 )
 LOCKED_MAX: Final = 100
 """With more endings than this waiting for locks, the worker claims nothing."""
+LOGGED_FIELDS: Final = (*TASK_FIELDS, "state", "error", "ran_seconds")
+FAILURES: Final = (Kind.FAILED, Kind.PERMANENT, Kind.LOST)
+
+task_logger: Final = lasting_logger("recovery.tasks")
+task_logger.addHandler(logging.NullHandler())  # Unless the application has a log, these records go nowhere.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,3 +184,21 @@ class WorkerState(Lifecycle):
         if seconds > lease_seconds / 3:
             self.gap_ended_at = self.now()
             self.rest_until = max(self.rest_until, self.now() + lease_seconds / 2)
+
+
+def log_outcomes(outcomes: Sequence[Outcome]) -> None:
+    """Log a failure as a warning, and any other end as information."""
+    wants_all = task_logger.isEnabledFor(logging.INFO)
+    for outcome in outcomes:
+        has_failed = outcome.kind in FAILURES or outcome.state == FAILED
+        if has_failed or wants_all:
+            task_logger.log(
+                logging.WARNING if has_failed else logging.INFO,
+                "Task %s of %s is %s after attempt %d%s",
+                outcome.task_id[:12],
+                one_line(outcome.function or outcome.queue),
+                outcome.state,
+                outcome.attempt,
+                f": {one_line(outcome.error)}" if outcome.error else "",
+                extra={name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value},
+            )

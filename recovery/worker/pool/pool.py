@@ -10,9 +10,10 @@ import os
 import signal
 import socket
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -23,24 +24,55 @@ from recovery.handlers import Handler
 from recovery.integrations.logs import keep_warnings_visible, log_as_json
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED
+from recovery.model.traces import untraced
+from recovery.operations import maintenance
 from recovery.queue import Queue
-from recovery.storage.greenlets import is_patched
+from recovery.queue.queue import database_runtime
+from recovery.storage.forks import is_patched
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.failures import with_message
-from recovery.worker.execution.outcome_log import log_outcomes
 from recovery.worker.execution.runner import call_hooks
+from recovery.worker.execution.slots import FAILURES_MAX
+from recovery.worker.execution.state import log_outcomes
 from recovery.worker.loop import NO_ANSWER
 from recovery.worker.pool import reloading
-from recovery.worker.pool.config import PoolConfig
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
 from recovery.worker.pool.processes import REPLACE, Job, Note, Processes
-from recovery.worker.pool.pulses import Pulses
-from recovery.worker.pool.purging import purge_job
 from recovery.worker.worker import Worker
 
 OBJECTS_PER_SLOT: Final = 40
+PURGE_SECONDS: Final = 60.0
+RECEIPTS_SECONDS: Final = 3_600.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class PoolConfig:
+    """`concurrency` is the number of processes. What `Worker` has under the same name applies to each of them."""
+
+    grace_seconds: float
+    queues: tuple[str, ...] | None = None
+    concurrency: int = 1
+    slots: int = 1
+    timeout_seconds: float | None = None
+    pause_after: int = FAILURES_MAX
+    approval: str | None = None
+    approval_valid_seconds: float | None = None
+    drain: bool = False
+    once: bool = False
+    owner: str | None = None
+    """With several processes, each adds its number."""
+    reload: bool = False
+    """Whether a process is replaced when the user's code changes."""
+    purges: bool = False
+    """Whether a further process deletes old tasks every minute."""
+    metrics_address: str | None = None
+    max_tasks: int | None = None
+    """After how many tasks a process is replaced."""
+    logs_json: bool = False
+    is_app: bool = False
+    """Whether the handler is an App, whose failure hooks are called after its process has died."""
 
 
 class Reporter(Protocol):
@@ -77,7 +109,7 @@ class WorkerPool:
         self._make_handler, self._make_reporter = make_handler, make_reporter
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
         self._pipe = None if config.metrics_address is None else metrics.AttemptPipe()
-        self._pulses = None if config.metrics_address is None else Pulses(config.concurrency)
+        self._pulses = None if config.metrics_address is None else metrics.Pulses(config.concurrency)
         self._has_begun = mmap.mmap(-1, 1)
         self._has_failed = mmap.mmap(-1, 1)
         """Whether a task has failed for good. Shared by all processes, also those that die."""
@@ -228,3 +260,20 @@ def _collect_garbage_rarely(slot_count: int) -> None:
     gc.freeze()  # What was imported stays for good, and each full collection would walk all of it.
     if gc.get_threshold()[0]:  # Collect only when more objects are new than a full set of slots accounts for.
         gc.set_threshold(gc.get_threshold()[0] + OBJECTS_PER_SLOT * slot_count)
+
+
+def purge_job(open_queue: Callable[[], Queue]) -> Job:
+    """Return the job that deletes old tasks every minute, and old receipts every hour."""
+    receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
+
+    @untraced()
+    def purge(_: Note) -> int:
+        with open_queue() as queue, suppress(*NO_ANSWER):  # In a minute, it goes on.
+            transactions = database_runtime(queue).transactions
+            maintenance.purge_tasks(transactions, queue.settings, lambda _: None, yields=True)
+            if time.monotonic() >= receipts_at[0]:
+                receipts_at[0] = time.monotonic() + RECEIPTS_SECONDS
+                maintenance.purge_receipts_and_workers(transactions, queue.settings)
+        return 0
+
+    return Job(purge, every_seconds=PURGE_SECONDS, start_at=time.monotonic() + PURGE_SECONDS)

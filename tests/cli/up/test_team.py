@@ -10,8 +10,7 @@ import psutil
 import pytest
 
 from recovery import Queue
-from recovery.cli.up.file import enter_team
-from recovery.cli.up.wiring import loose_ends
+from recovery.cli.up.file import enter_team, loose_ends
 from tests.plugins import commands
 from tests.plugins.commands import living, on_sqlite, wait_for
 from tests.plugins.ports import free_port

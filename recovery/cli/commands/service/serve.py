@@ -26,8 +26,8 @@ from recovery.cli.options import (
 from recovery.errors import Misconfigured
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
 from recovery.worker.chores import Chores
+from recovery.worker.pool.pool import purge_job
 from recovery.worker.pool.processes import Job, Note, Processes
-from recovery.worker.pool.purging import purge_job
 
 HOST: Final = "127.0.0.1"
 PORT: Final = 8040

@@ -12,8 +12,7 @@ from recovery import migrate
 from recovery.cli.command import Options, command_of
 from recovery.cli.commands.service.serve import HOST, PORT, AllowHost, Host, LeaseSeconds, Port, ServeOptions
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.input.local_file import default_url_with_hint
-from recovery.cli.options import DATABASE, DEFAULT, Schema, TablePrefix, database_only
+from recovery.cli.options import DATABASE, DEFAULT, Schema, TablePrefix, database_only, default_url_with_hint
 from recovery.cli.up.file import enter_team
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
