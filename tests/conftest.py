@@ -8,6 +8,7 @@ import pytest
 pytest_plugins = [
     "tests.plugins.commands",
     "tests.plugins.agents",
+    "tests.plugins.compiled_statements",
     "tests.plugins.databases",
     "tests.plugins.queues",
     "tests.plugins.ways",

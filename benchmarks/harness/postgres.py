@@ -169,8 +169,14 @@ def program_folders() -> Iterator[Path]:
 
 
 def free_port() -> int:
-    """Return a port that nobody uses. From 32,768 on, a client could get it before the server starts."""
+    """Return a port that nobody uses, and that no other process gets from this function while this one lives.
+
+    The UDP port of the same number is the reservation. From 32,768 on, a client could get the port before the server.
+    """
     while True:
         port = random.randrange(20_000, 32_768)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as reservation:
+            reservation.bind(("127.0.0.1", port))
+            socket.create_server(("127.0.0.1", port)).close()
+            reservation.detach()
             return port

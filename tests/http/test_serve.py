@@ -12,6 +12,7 @@ import pytest
 
 from recovery import Queue, migrate
 from tests.plugins.commands import living, on_sqlite, wait_for
+from tests.plugins.databases import only_postgresql
 from tests.plugins.service import Api
 
 MESSAGE = {"to": "default", "message_id": "m-1", "payload": {"n": 1}}
@@ -290,6 +291,7 @@ def test_slow_clients_stop_nobody(command, tokens):
         connection.close()
 
 
+@only_postgresql
 def test_a_database_that_is_away(command, private_postgres):
     """The service says when to send the same request again, and goes on when the database is back."""
     command.url = private_postgres.create_database()

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from recovery import Queue
-from tests.plugins.commands import ROOT
+from tests.plugins.commands import ROOT, forked_command
 
 AGENT = f'''#!{sys.executable}
 """Stands in for claude: does what the last line of the prompt says."""
@@ -103,9 +103,8 @@ def talk(command, conversation, *options):
         "XDG_DATA_HOME": str(command.folder),
         **command.environment,
     }
-    server = StdioServerParameters(
-        command=sys.executable, args=["-m", "recovery", "mcp", *options], env=environment, cwd=str(command.folder)
-    )
+    program, *words = (*forked_command("mcp"), "mcp", *options)
+    server = StdioServerParameters(command=program, args=words, env=environment, cwd=str(command.folder))
 
     async def run():
         async with Client(server) as client:

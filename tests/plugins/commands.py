@@ -106,6 +106,9 @@ def meets_others(payload, claim):
 
 STARTS_PROCESSES = {"work", "deliver", "mcp", "serve", "up", "demo", "bench"}
 """These commands handle signals or start others, so each runs in a process of its own."""
+SERVICE_IMPORTS = "recovery.http.page recovery.http.routes.api uvicorn"
+IMPORTS = {"serve": SERVICE_IMPORTS, "up": SERVICE_IMPORTS, "mcp": "recovery.agents.mcp"}
+"""What these commands import beyond the others."""
 on_sqlite = pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
 """For a test of the command alone, which need not run on both databases."""
 
@@ -124,13 +127,17 @@ def pytest_unconfigure() -> None:
     _at_end.close()
 
 
+def forked_command(verb: object = "work") -> tuple[str, ...]:
+    """Return the program that stands in for `recovery`. It is quickest for this verb."""
+    return _start_fork_server(IMPORTS.get(str(verb), ""))
+
+
 @functools.cache
-def forked_command() -> tuple[str, ...]:
-    """Start the fork server, and return the program that stands in for `recovery`."""
+def _start_fork_server(modules: str) -> tuple[str, ...]:
     path = f"{_at_end.enter_context(tempfile.TemporaryDirectory())}/socket"
     with socket.create_server(path, family=socket.AF_UNIX) as listener:
         server = subprocess.Popen(
-            [sys.executable, "-P", fork_server.__file__, "--serve", str(listener.fileno())],
+            [sys.executable, "-P", fork_server.__file__, "--serve", str(listener.fileno()), modules.ljust(4096)],
             env=os.environ | {"PYTHONPATH": str(ROOT)},
             pass_fds=[listener.fileno()],
             # Python sets up its streams for what they are at its start, and those of a command are pipes.
@@ -162,7 +169,8 @@ def living(text: str) -> list[int]:
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError):
             is_other = entry.name.isdigit() and entry.name != str(os.getpid())
-            if is_other and text.encode() in (entry / "cmdline").read_bytes():
+            words = (entry / "cmdline").read_bytes() if is_other else b""
+            if text.encode() in words and os.fsencode(fork_server.__file__) not in words:
                 found.append(int(entry.name))
     return found
 
@@ -180,6 +188,27 @@ class Ran:
         return [json.loads(text) for text in self.out.splitlines()]
 
 
+class Forked:
+    """A command that the fork server runs, with the methods of `Popen`. Signals go to it, and not to its stand-in."""
+
+    def __init__(self, stand_in: subprocess.Popen[str], pid: int) -> None:
+        self._stand_in, self.pid = stand_in, pid
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stand_in, name)
+
+    def send_signal(self, number: int) -> None:
+        if self._stand_in.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
 class Command:
     """Runs `recovery` in a folder that has the handlers above as the module `work_of`."""
 
@@ -190,10 +219,21 @@ class Command:
         self._processes: list[subprocess.Popen[str]] = []
 
     def start(self, *arguments: object, **environment: str) -> subprocess.Popen[str]:
-        """Start a command in a new interpreter, as a user does."""
-        return self._start((sys.executable, "-m", "recovery", *arguments), environment)
+        """Start a command in a process of its own."""
+        # The fork server has not imported an earlier release, and has read the variables of Python already.
+        sets_up_python = any(name.startswith("PYTHON") for name in self.environment | environment)
+        if sets_up_python or (self.folder / "recovery").exists():
+            return self._start((sys.executable, "-m", "recovery", *arguments), environment)
+        pid_output, pid_input = os.pipe()
+        with os.fdopen(pid_output, "rb") as pids:
+            with os.fdopen(pid_input, "wb"):
+                environment[fork_server.PID_VARIABLE] = str(pid_input)
+                stand_in = self._start((*forked_command(arguments[0]), *arguments), environment, pid_input)
+            return Forked(stand_in, int(pids.readline()))
 
-    def _start(self, words: tuple[object, ...], environment: dict[str, str]) -> subprocess.Popen[str]:
+    def _start(
+        self, words: tuple[object, ...], environment: dict[str, str], *descriptors: int
+    ) -> subprocess.Popen[str]:
         process = subprocess.Popen(
             list(map(str, words)),
             cwd=self.folder,
@@ -202,6 +242,7 @@ class Command:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            pass_fds=descriptors,
         )
         self._processes.append(process)
         return process
@@ -212,24 +253,24 @@ class Command:
         return Ran(process.returncode, out, err)
 
     def run(self, *arguments: object, stdin: str | None = None, **environment: str) -> Ran:
-        """Run a command to its end. Most need no process of their own, and the others no new interpreter."""
+        """Run a command to its end. Most need no process of their own."""
         if arguments[0] in STARTS_PROCESSES:
-            if (self.folder / "recovery").exists():  # An earlier release, which the fork server has not imported.
-                return self.end(self.start(*arguments, **environment), stdin)
-            return self.end(self._start((*forked_command(), *arguments), environment), stdin)
+            return self.end(self.start(*arguments, **environment), stdin)
         typed, out, err, code = io.TextIOWrapper(io.BytesIO((stdin or "").encode())), io.StringIO(), io.StringIO(), 0
         with (
             contextlib.chdir(self.folder),
             mock.patch.dict(os.environ, self._variables(environment), clear=True),
             mock.patch.multiple(sys, argv=["recovery", *map(str, arguments)], stdin=typed, stdout=out, stderr=err),
         ):
-            signal.alarm(int(PATIENCE_SECONDS))  # Ends the tests if the command does not end.
+            handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"`{arguments[0]}` did not end."))
+            signal.alarm(int(PATIENCE_SECONDS))
             try:
                 main()
             except SystemExit as ended:
                 code = ended.code
             finally:
                 signal.alarm(0)
+                signal.signal(signal.SIGALRM, handler)
         return Ran(code, out.getvalue(), err.getvalue())
 
     def _variables(self, environment: dict[str, str]) -> dict[str, str]:

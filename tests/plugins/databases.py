@@ -13,6 +13,7 @@ import pytest
 
 from recovery import migrate
 from tests.plugins.pg_server import NoPostgres, OwnServer, PostgresServer, find_server, start_server
+from tests.plugins.spare_databases import SpareDatabases
 
 Server = TypeVar("Server")
 BACKENDS = ("sqlite", "postgresql")
@@ -58,6 +59,12 @@ def postgres_server() -> Iterator[PostgresServer]:
     server.close()
 
 
+@pytest.fixture(scope="session")
+def spare_databases(postgres_server: PostgresServer) -> SpareDatabases:
+    """The migrated databases on that server."""
+    return SpareDatabases(postgres_server)
+
+
 @pytest.fixture(scope="module")
 def private_postgres() -> Iterator[OwnServer]:
     """A durable server for one module, which its tests may stop, crash and start."""
@@ -73,7 +80,8 @@ def new_database(backend: str, tmp_path: Path, request: pytest.FixtureRequest) -
         numbers = itertools.count(1)
         yield lambda: f"sqlite:///{tmp_path}/recovery-{next(numbers)}.db"
     else:
-        yield from _new_on_server(request.getfixturevalue("postgres_server"), None)
+        server: PostgresServer = request.getfixturevalue("postgres_server")
+        yield from _lent(server.create_database, server.drop_database)
 
 
 @pytest.fixture
@@ -85,8 +93,8 @@ def new_migrated(
         numbers = itertools.count(1)
         yield lambda: _copy(sqlite_template, tmp_path / f"migrated-{next(numbers)}")
     else:
-        server: PostgresServer = request.getfixturevalue("postgres_server")
-        yield from _new_on_server(server, server.template_database("migrated", migrate))
+        spares: SpareDatabases = request.getfixturevalue("spare_databases")
+        yield from _lent(spares.take, spares.give_back)
 
 
 @pytest.fixture
@@ -114,16 +122,16 @@ def _copy(template: Path, folder: Path) -> str:
     return f"sqlite:///{folder}/recovery.db"
 
 
-def _new_on_server(server: PostgresServer, template: str | None) -> Iterator[Callable[[], str]]:
+def _lent(take: Callable[[], str], give_back: Callable[[str], None]) -> Iterator[Callable[[], str]]:
     urls: list[str] = []
 
     def create() -> str:
-        urls.append(server.create_database(template))
+        urls.append(take())
         return urls[-1]
 
     yield create
     for url in urls:
-        server.drop_database(url)
+        give_back(url)
 
 
 def _or_fail(start: Callable[[], Server]) -> Server:

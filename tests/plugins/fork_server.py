@@ -2,7 +2,7 @@
 
 `python fork_server.py SOCKET ARGUMENT…` stands in for the command. It hands its arguments, folder, environment and
 standard streams to the server, and ends as the fork does. If it is killed, so is the fork. No other signal is passed
-on, so tests of signals start the real command.
+on: send those to the fork itself, whose process id is written to the descriptor in PID_VARIABLE.
 """
 
 import json
@@ -11,14 +11,20 @@ import signal
 import socket
 import sys
 
+PID_VARIABLE = "FORK_SERVER_PID_FD"
+
 
 def stand_in(path, arguments):
     """Let the server run a command, and end with its exit code or by its signal."""
+    pid_descriptor = os.environ.pop(PID_VARIABLE, None)
     with socket.socket(socket.AF_UNIX) as server, server.makefile("rwb") as lines:
         server.connect(path)
         socket.send_fds(server, [b"."], [0, 1, 2])
         lines.write(json.dumps([arguments, os.getcwd(), dict(os.environ)]).encode() + b"\n")  # noqa: PTH109 - quicker
         lines.flush()
+        pid = lines.readline()
+        if pid_descriptor:
+            os.write(int(pid_descriptor), pid)
         code = int(lines.readline())
     if code < 0:
         if -code != signal.SIGKILL:
@@ -27,11 +33,11 @@ def stand_in(path, arguments):
     sys.exit(code)
 
 
-def serve(listener):
+def serve(listener, modules):
     """Fork for each connection until the input ends. The fork ends as any Python program does."""
     import runpy
 
-    import_commands()
+    import_commands(modules)
     with accept_in_fork(listener) as client, client.makefile("rb") as lines:
         streams = socket.recv_fds(client, 1, 3)[1]
         arguments, folder, environment = json.loads(lines.readline())
@@ -45,13 +51,24 @@ def serve(listener):
     os.environ.update(environment)
     sys.path.insert(0, folder)
     sys.argv[1:] = arguments
+    show_as([sys.executable, "-m", "recovery", *arguments])
     runpy.run_module("recovery", run_name="__main__", alter_sys=True)
 
 
-def import_commands():
-    """Import what `work` and `deliver` need on both databases."""
+def show_as(words):
+    """Overwrite the command line that `ps` shows. The server was started with a long argument to make room."""
+    import ctypes
+    from pathlib import Path
+
+    start, end = map(int, Path("/proc/self/stat").read_text().rpartition(")")[2].split()[45:47])
+    ctypes.memmove(start, os.fsencode("\0".join(words))[: end - start - 1].ljust(end - start, b"\0"), end - start)
+
+
+def import_commands(modules):
+    """Import what `work` and `deliver` need on both databases, and these modules."""
     import contextlib
     import gc
+    import importlib
     import io
 
     import psycopg  # noqa: F401
@@ -62,6 +79,8 @@ def import_commands():
     for name in ("work", "deliver"):
         with contextlib.redirect_stdout(io.StringIO()), contextlib.suppress(SystemExit):
             app([name, "--help"])
+    for module in ("ctypes", *modules):
+        importlib.import_module(module)
     gc.freeze()  # A collection would make each fork copy all these pages.
 
 
@@ -89,6 +108,7 @@ def report_end(command, client):
         os.kill(command, signal.SIGKILL)
 
     try:
+        client.sendall(b"%d\n" % command)
         threading.Thread(target=kill_after_client, daemon=True).start()
         client.sendall(b"%d\n" % os.waitstatus_to_exitcode(os.waitpid(command, 0)[1]))
     finally:
@@ -97,6 +117,6 @@ def report_end(command, client):
 
 if __name__ == "__main__":
     if sys.argv[1] == "--serve":
-        serve(socket.socket(fileno=int(sys.argv[2])))
+        serve(socket.socket(fileno=int(sys.argv[2])), sys.argv[3].split())
     else:
         stand_in(sys.argv[1], sys.argv[2:])

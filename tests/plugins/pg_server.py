@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import os
 import secrets
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, LiteralString
 
@@ -32,14 +32,14 @@ class PostgresServer:
         self._prefix = f"recovery_test_{os.getpid()}_{secrets.token_hex(3)}"
         self._numbers = itertools.count(1)
         self._databases: set[str] = set()
-        self._templates: dict[str, str] = {}
+        self._admin: psycopg.Connection | None = None
 
     def url(self, database: str) -> str:
         """The URL of a database on this server, with the password."""
         return sa.make_url(self.admin_url).set(database=database).render_as_string(hide_password=False)
 
     def create_database(self, template: str | None = None) -> str:
-        """The URL of a new database: empty, or a copy of what `template_database` returned."""
+        """The URL of a new database: empty, or a copy of the one named `template`."""
         name = f"{self._prefix}_{next(self._numbers)}"
         options = f"TEMPLATE {{}} {self._copy_strategy}" if template else "TEMPLATE {} ENCODING 'UTF8'"
         create = sql.SQL("CREATE DATABASE {} " + options)
@@ -53,31 +53,54 @@ class PostgresServer:
         is_quicker = "SELECT current_setting('fsync') = 'off' AND current_setting('server_version_num')::int >= 150000"
         return "STRATEGY file_copy" if self.administer(sql.SQL(is_quicker))[0] else ""
 
-    def template_database(self, key: str, prepare: Callable[[str], object]) -> str:
-        """The name of a database that `prepare(url)` has filled, once for each key."""
-        if key not in self._templates:
-            url = self.create_database()
-            prepare(url)
-            self._templates[key] = str(sa.make_url(url).database)
-        return self._templates[key]
-
     def drop_database(self, url: str) -> None:
         """Drop a database, also while somebody is connected to it."""
         name = str(sa.make_url(url).database)
         self.administer(sql.SQL("DROP DATABASE IF EXISTS {} WITH (FORCE)").format(sql.Identifier(name)))
         self._databases.discard(name)
 
+    def close_database(self, url: str) -> None:
+        """End the connections to a database, and refuse new ones."""
+        name = str(sa.make_url(url).database)
+        with contextlib.suppress(psycopg.errors.InvalidCatalogName):
+            self.administer(sql.SQL("ALTER DATABASE {} ALLOW_CONNECTIONS false").format(sql.Identifier(name)))
+        self.administer(
+            sql.SQL("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {}").format(name)
+        )
+
+    def reopen_database(self, url: str) -> str:
+        """Give a closed database a new name, allow connections, and return its URL."""
+        old, new = str(sa.make_url(url).database), f"{self._prefix}_{next(self._numbers)}"
+        reopen = sql.SQL("ALTER DATABASE {0} RENAME TO {1}; ALTER DATABASE {1} ALLOW_CONNECTIONS true")
+        self.administer(reopen.format(sql.Identifier(old), sql.Identifier(new)))
+        self._databases ^= {old, new}
+        return self.url(new)
+
     def administer(self, statement: sql.SQL | sql.Composed) -> Any:
         """Run one statement outside a transaction, and return its first row, if there is one."""
-        url = sa.make_url(self.admin_url).set(drivername="postgresql").render_as_string(hide_password=False)
-        with psycopg.connect(url, autocommit=True, connect_timeout=10) as connection:
-            cursor = connection.execute(statement)
-            return cursor.fetchone() if cursor.description else None
+        cursor = self._connection().execute(statement)
+        return cursor.fetchone() if cursor.description else None
+
+    def _connection(self) -> psycopg.Connection:
+        """The connection is kept, because a new one takes longer than most statements. A test may have ended it."""
+        if self._admin is not None:
+            with contextlib.suppress(psycopg.OperationalError):
+                self._admin.execute("")
+                return self._admin
+            self._admin.close()
+        self._admin = connect(self.admin_url)
+        return self._admin
 
     def close(self) -> None:
         """Drop what was created here."""
         for name in sorted(self._databases):
             self.drop_database(self.url(name))
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Close the connection of `administer`."""
+        if self._admin is not None:
+            self._admin.close()
 
 
 class OwnServer(Server, PostgresServer):
@@ -86,6 +109,17 @@ class OwnServer(Server, PostgresServer):
     def __init__(self, programs: Path, *, durable: bool) -> None:
         Server.__init__(self, programs, durable=durable)
         PostgresServer.__init__(self, self.admin_url)
+
+    def close(self) -> None:
+        """Stop the server and remove its files."""
+        self.disconnect()
+        Server.close(self)
+
+
+def connect(url: str) -> psycopg.Connection:
+    """Connect in autocommit mode, whichever driver the URL names."""
+    plain = sa.make_url(url).set(drivername="postgresql").render_as_string(hide_password=False)
+    return psycopg.connect(plain, autocommit=True, connect_timeout=10, prepare_threshold=None)
 
 
 def start_server(*, durable: bool = False) -> OwnServer:

@@ -11,6 +11,7 @@ import pytest
 from recovery import Misconfigured, Queue, handlers, migrate
 from recovery.worker import Worker
 from tests.plugins.commands import line, on_sqlite, wait_for
+from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
 
 SECRET = "c4n4ry"
@@ -183,7 +184,7 @@ def test_a_handler_may_end_its_task_after_a_signal(command):
     assert command.counts().open == {"pending": 1, "running": 0}
 
 
-@on_sqlite  # The worker gets another URL.
+@only_postgresql
 def test_a_worker_starts_before_its_database(command, private_postgres):
     """It waits, says so once, and begins when the database is there."""
     url = private_postgres.create_database()

@@ -91,7 +91,7 @@ def test_11_30_a_no_cancels_the_task_for_every_worker_and_passes_its_key_on(queu
     answer(queue, "no")
     task = queue.task(first)
     assert (task.state, task.reason) == ("cancelled", "'boss' has refused its approval")
-    assert queue.retry_warnings([first]) in ({}, {first: ()})
+    assert queue.retry_warnings([first]) == {}
     with pytest.raises(Unauthorized, match="Only an operator"):
         queue.retry(first, AuthContext("coder"))
     assert publisher.run(approval=None) == ["done"]

@@ -1,0 +1,36 @@
+"""All engines of a test process share their compiled statements. Otherwise every test compiles the same SQL again."""
+
+import functools
+
+import pytest
+import sqlalchemy as sa
+
+
+class SharedCache(sa.util.LRUCache):
+    """A key begins with the engine's own dialect object. Here, dialects that compile alike count as the same."""
+
+    def get(self, key, default=None):
+        return super().get(shared_key(key), default)
+
+    def __setitem__(self, key, value):
+        super().__setitem__(shared_key(key), value)
+
+
+def shared_key(key):
+    dialect, *rest = key
+    details = ("paramstyle", "server_version_info", "default_schema_name", "_backslash_escapes")
+    return type(dialect), *(getattr(dialect, name, None) for name in details), *rest
+
+
+@pytest.fixture(scope="session", autouse=True)
+def share_compiled_statements():
+    cache, create = SharedCache(3000), sa.Engine.__init__
+
+    @functools.wraps(create)
+    def create_with_cache(engine, *arguments, **options):
+        create(engine, *arguments, **options)
+        engine._compiled_cache = cache
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sa.Engine, "__init__", create_with_cache)
+        yield
