@@ -110,7 +110,13 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
 
         Raises BatchFailed at the first that is refused, with the acks for those before it.
         """
-        return receive_each(self.receive, envelopes, auth)
+        acks: list[Ack] = []
+        try:
+            for envelope in envelopes:
+                acks.append(self.receive(envelope, auth))  # noqa: PERF401 - kept if a later message is refused
+        except Exception as error:
+            raise BatchFailed(acks, len(acks), error) from error
+        return acks
 
     def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
         """Return the task as soon as it has ended. For a task that was retried, this is the latest retry.
@@ -192,19 +198,6 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         return updated
 
 
-def receive_each(
-    receive: Callable[[Envelope, AuthContext], Ack], envelopes: Iterable[Envelope], auth: AuthContext
-) -> list[Ack]:
-    """The body of `receive_batch`, for a database and for a service."""
-    acks: list[Ack] = []
-    try:
-        for envelope in envelopes:
-            acks.append(receive(envelope, auth))  # noqa: PERF401 - kept if a later message is refused
-    except Exception as error:
-        raise BatchFailed(acks, len(acks), error) from error
-    return acks
-
-
 def database_runtime(queue: Queue) -> DatabaseRuntime:
     """Return the runtime of a queue that must have a database. Raises Misconfigured if it calls a service."""
     if not isinstance(queue.runtime, DatabaseRuntime):
@@ -233,10 +226,14 @@ class PrincipalMethods(Methods):
 NOT_ENDED: Final = "The task has not ended yet. Wait again, or see what it waits for with: recovery show"
 
 
+def wait_until(timeout_seconds: Duration) -> float:
+    """Check the timeout of `wait`, and return its end on the monotonic clock."""
+    return time.monotonic() + checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
+
+
 def pauses(timeout_seconds: Duration) -> Iterator[float]:
     """Yield how long to pause after each look, until the time is up."""
-    timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
-    until = time.monotonic() + timeout_seconds
+    until = wait_until(timeout_seconds)
     pause, longest = POLL_SECONDS
     while (left := until - time.monotonic()) > 0:
         yield min(pause, left)

@@ -7,8 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, fields, replace
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar
 from urllib.parse import urlencode
 
 import sqlalchemy as sa
@@ -26,37 +25,31 @@ from recovery.errors import (
     WrongState,
 )
 from recovery.model.encoding import canonical
+from recovery.model.filters import TaskFilter
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
 from recovery.model.inputs.costs import BUDGET
-from recovery.model.inputs.messages import STORED, NewMessage, checked_message, following_messages, own_message
+from recovery.model.inputs.messages import STORED, NewMessage, following_messages, own_message
 from recovery.model.logs import Log
 from recovery.model.messages import (
     DEFAULT_QUEUE,
     DEFAULT_QUEUES,
     NO_RESULT,
-    SENDER,
     Ack,
     Actor,
-    AuthContext,
     Claim,
     Duration,
-    Envelope,
-    IfOpen,
     Message,
     Payload,
     QueueStatus,
-    ReplyTo,
     Resolved,
     Retried,
     Task,
     WorkerPause,
 )
-from recovery.model.options import EXPIRES_IN_MAX
 from recovery.model.states import OPEN
 from recovery.model.validation import (
     checked_comment,
     checked_names,
-    checked_seconds,
     checked_text,
     encoded_json,
     is_text_key,
@@ -64,21 +57,17 @@ from recovery.model.validation import (
 )
 from recovery.model.workflows.events import event_message
 from recovery.operations.explain import Explanation
-from recovery.queue import NOT_ENDED, WAIT_SECONDS_MAX, Queue
-from recovery.queue.queue import receive_each
+from recovery.queue import NOT_ENDED, Queue
+from recovery.queue.queue import wait_until
 from recovery.queue.runtime import NOT_OFFERED
 from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
 from recovery.remote.protocol import EVENTS, QUEUE_LIMITS, from_json, in_path
 from recovery.remote.runtime import RemoteRuntime
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
+from recovery.repositories import InboxRepository, TaskRepository
 from recovery.repositories.arguments import (
-    DEFAULT_MAX_ATTEMPTS,
-    DEFAULT_PRIORITY,
-    checked_page,
+    checked_expiry,
     limited,
-    message_to_send,
-    messages_to_send,
-    task_filter,
 )
 from recovery.repositories.limits import checked_limits
 from recovery.repositories.tasks.retries import bulk_refusal
@@ -87,6 +76,16 @@ from recovery.repositories.tasks.retry_plans import call_title, only_attempt_war
 WAIT_SECONDS: Final = 50.0
 """For how long a request may ask the service to wait. Many proxies end those that take a minute."""
 ASK_AGAIN_SECONDS: Final = 0.2
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+def _reused(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[RemoteQueue, P], R]:
+    """Return the method unchanged, typed for `RemoteQueue`.
+
+    It may use only `settings`, public methods, and `_store`, `_store_all` and `_list`, which here send requests.
+    """
+    return method
 
 
 class RemoteQueue(HasSession, FormerQuiet):
@@ -122,67 +121,20 @@ class RemoteQueue(HasSession, FormerQuiet):
                 raise AttributeError(f"'Queue' object has no attribute {name!r}")
             return _refuse if callable(getattr(Queue, name)) else _refuse()
 
-    def send(
-        self,
-        to: str | Message,
-        payload: Payload | None = None,
-        *,
-        message_id: str | None = None,
-        deadline: float | datetime | None = None,
-        expires_in: Duration | None = None,
-        delay: Duration | None = None,
-        run_at: float | datetime | None = None,
-        priority: int = DEFAULT_PRIORITY,
-        max_attempts: int = DEFAULT_MAX_ATTEMPTS,
-        reply_to: ReplyTo = SENDER,
-        parent: Claim | None = None,
-        traceparent: str | None = None,
-        key: str | None = None,
-        if_open: IfOpen = None,
-        budget_usd: float | None = None,
-        title: str | None = None,
-    ) -> Ack:
-        message = message_to_send(
-            to,
-            payload,
-            self.settings,
-            message_id=message_id,
-            deadline=deadline,
-            expires_in=expires_in,
-            delay=delay,
-            run_at=run_at,
-            priority=priority,
-            max_attempts=max_attempts,
-            reply_to=reply_to,
-            traceparent=traceparent,
-            key=key,
-            if_open=if_open,
-            budget_usd=budget_usd,
-            title=title,
-        )
-        return self._store_message(message, parent)
+    send = _reused(InboxRepository.send)
+    send_all = _reused(InboxRepository.send_all)
+    receive = _reused(InboxRepository.receive)
+    receive_all = _reused(InboxRepository.receive_all)
+    receive_batch = _reused(Queue.receive_batch)
 
-    def send_all(self, messages: Iterable[Message]) -> list[Ack]:
-        return self._store_messages(messages_to_send(messages, self.settings))
-
-    def receive(self, envelope: Envelope, auth: AuthContext, *, parent: Claim | None = None) -> Ack:
-        return self._store_message(checked_message(envelope, auth, self.settings), parent)
-
-    def receive_all(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
-        messages = [checked_message(envelope, auth, self.settings) for envelope in limited(envelopes, "envelopes")]
-        return self._store_messages(messages)
-
-    def receive_batch(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
-        return receive_each(self.receive, envelopes, auth)
-
-    def _store_message(self, message: NewMessage, parent: Claim | None) -> Ack:
+    def _store(self, message: NewMessage, parent: Claim | None) -> Ack:
         body = message_body(message)
         if parent is not None:
             body["parent"] = claim_body(parent)
         answer = self._service.call("POST", "/tasks", body, claim=parent, repeatable=True)
         return Ack(STORED, answer["task"], answer["duplicate"])
 
-    def _store_messages(self, messages: Sequence[NewMessage]) -> list[Ack]:
+    def _store_all(self, messages: Sequence[NewMessage]) -> list[Ack]:
         answers = (
             self._service.call("POST", "/tasks", list(map(message_body, messages)), repeatable=True) if messages else []
         )
@@ -277,7 +229,7 @@ class RemoteQueue(HasSession, FormerQuiet):
     ) -> Retried:
         options: dict[str, Any] = {"from_start": True} if from_start else {}
         if expires_in is not None:
-            options["expires_in"] = checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
+            options["expires_in"] = checked_expiry(expires_in)
         if budget_usd is not None:
             options["budget_usd"] = BUDGET.check(budget_usd, "budget_usd")
             if not self._service.knows_costs():
@@ -348,48 +300,15 @@ class RemoteQueue(HasSession, FormerQuiet):
         except NotFound:
             return None
 
-    def tasks(
-        self,
-        *,
-        state: str | None = None,
-        queue: str | None = None,
-        function: str | None = None,
-        sender: str | None = None,
-        key: str | None = None,
-        root: str | None = None,
-        message_id: str | None = None,
-        title: str | None = None,
-        search: str | None = None,
-        since: float | datetime | None = None,
-        until: float | datetime | None = None,
-        ended_since: float | datetime | None = None,
-        ended_until: float | datetime | None = None,
-        newest: bool = True,
-        limit: int = 100,
-        after: Task | None = None,
-    ) -> list[Task]:
-        wanted = task_filter(
-            state=state,
-            queue=queue,
-            function=function,
-            sender=sender,
-            key=key,
-            root=root,
-            message_id=message_id,
-            title=title,
-            search=search,
-            since=since,
-            until=until,
-            ended_since=ended_since,
-            ended_until=ended_until,
-        )
-        limit = checked_page(limit, after)
+    tasks = _reused(TaskRepository.tasks)
+
+    def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         if (wanted.function is not None or wanted.state == OPEN) and not self._service.knows_function_filter():
             field, name = (
                 ("state", "the state open") if wanted.function is None else ("function", "a filter by function")
             )
             raise InvalidEnvelope(f"The service is too old for {name}. Upgrade the service.", field=field)
-        query = wanted.arguments() | {"newest": str(bool(newest)).lower()}
+        query = wanted.arguments() | {"newest": str(newest).lower()}
         tasks: list[Task] = []
         while len(tasks) < limit:
             last = tasks[-1] if tasks else after
@@ -401,8 +320,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         return tasks
 
     def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
-        timeout_seconds = checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
-        until = time.monotonic() + timeout_seconds
+        until = wait_until(timeout_seconds)
         while True:
             left = max(0.0, until - time.monotonic())
             try:

@@ -11,6 +11,7 @@ from recovery.compat.deprecation import takes_settle
 from recovery.compat.methods import FormerTaskMethods
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model import states
+from recovery.model.filters import TaskFilter
 from recovery.model.inputs.claims import Finish, checked_checkpoint, checked_finish
 from recovery.model.inputs.messages import following_messages
 from recovery.model.messages import (
@@ -235,14 +236,17 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
             ended_since=ended_since,
             ended_until=ended_until,
         )
-        limit = checked_page(limit, after)
-        return self._units.read(
-            lambda unit: ListRepository(unit).tasks(wanted, newest=bool(newest), limit=limit, after=after)
-        )
+        return self._list(wanted, newest=bool(newest), limit=checked_page(limit, after), after=after)
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Whether any task of these queues is open."""
         return self._units.read(lambda unit: LookupRepository(unit).has_open(queues), by_index=True)
+
+    def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
+        # `RemoteQueue` reuses `tasks` with a `_list` of its own.
+        return self._units.read(
+            lambda unit: ListRepository(unit).tasks(wanted, newest=newest, limit=limit, after=after)
+        )
 
     def _checked_or_refused(self, item: object) -> Finish | Verdict:
         if type(item) is not tuple or len(item) != 2:

@@ -11,9 +11,9 @@ from recovery.model.encoding.canonical import own_message_id, retry_id
 from recovery.model.inputs.costs import BUDGET, RequestCost, dollars
 from recovery.model.inputs.messages import STORED
 from recovery.model.messages import Actor, AuthContext, Duration, Retried, Task
-from recovery.model.options import EXPIRES_IN_MAX
 from recovery.model.suggestions import suggested
-from recovery.model.validation import checked_seconds, is_text_key
+from recovery.model.validation import is_text_key
+from recovery.repositories.arguments import checked_expiry
 from recovery.repositories.base import Repository
 from recovery.repositories.rows import IdentifiedTaskRow, MessageRow, NamedTaskRow
 from recovery.repositories.tasks.budgets import BudgetRepository
@@ -60,7 +60,7 @@ class RetryRepository(Repository):
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
         if expires_in is not None:
-            expires_in = checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
+            expires_in = checked_expiry(expires_in)
         if budget_usd is not None:
             budget_usd = BUDGET.check(budget_usd, "budget_usd")
             if not self._is_operator(by):
