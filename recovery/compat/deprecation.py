@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import sys
 import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import wraps
+from functools import partial, wraps
 from types import FrameType
 from typing import Any, TypeVar, cast
 
@@ -26,42 +25,37 @@ def warn(old: str, remedy: str) -> None:
 
 def deprecated(remedy: str) -> Callable[[F], F]:
     """Let a method warn at each call."""
-    return lambda method: _warning(method, lambda _: warn(f"{method.__name__}()", remedy))
+
+    def decorate(method: F) -> F:
+        warn_of_call = partial(warn, f"{method.__name__}()", remedy)
+
+        @wraps(method)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if not _has_warned.get():
+                warn_of_call()
+            return method(*args, **kwargs)
+
+        vars(call)["deprecation"] = warn_of_call
+        return cast("F", call)
+
+    return decorate
 
 
-def takes_settle(method: F) -> F:
-    """Let a method that claims take the argument `settle`, which has no effect any more."""
-
-    def drop_settle(arguments: dict[str, Any]) -> None:
-        if arguments.pop("settle", None) is not None:
-            warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
-
-    call, signature = _warning(method, drop_settle), inspect.signature(method)
-    settle = inspect.Parameter("settle", inspect.Parameter.KEYWORD_ONLY, default=None)
-    vars(call)["__signature__"] = signature.replace(parameters=[*signature.parameters.values(), settle])
-    return call
-
-
-def _warning(method: F, check: Callable[[dict[str, Any]], None]) -> F:
-    @wraps(method)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        if not _has_warned.get():
-            check(kwargs)
-        return method(*args, **kwargs)
-
-    vars(call)["deprecation"] = check
-    return cast("F", call)
+def warn_of_settle(settle: bool | None) -> None:
+    """Warn if a method that claims was given the argument `settle`, which no longer has any effect."""
+    if settle is not None and not _has_warned.get():
+        warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
 
 
 def warns_like(method: Callable[..., Any], coroutine: F) -> F:
     """Let the coroutine for a method warn in its place. The method runs in a thread, far from the caller's line."""
-    check = getattr(method, "deprecation", None)
-    if check is None:
+    warn_of_call = getattr(method, "deprecation", None)
+    if warn_of_call is None:
         return coroutine
 
     @wraps(coroutine)
     async def call(*args: Any, **kwargs: Any) -> Any:
-        check(kwargs)
+        warn_of_call()
         token = _has_warned.set(True)
         try:
             return await coroutine(*args, **kwargs)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from recovery.compat.deprecation import takes_settle
+from recovery.compat.deprecation import warn_of_settle
 from recovery.compat.methods import FormerOutboxMethods
 from recovery.compat.paths import former_module
 from recovery.model.encoding.canonical import NOTICE_PREFIX, REPLY_PREFIX
@@ -25,13 +25,15 @@ from recovery.repositories.workflows.notices import NoticeRepository
 class OutboxRepository(PublicRepository, FormerOutboxMethods):
     """Claims, settles and reads replies in your transaction. Nothing is durable until you commit."""
 
-    @takes_settle
-    def claim_reply(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
-        """Claim the reply that has waited longest, or return None if there is none.
+    def claim_reply(
+        self, owner: str, recipients: Sequence[str] | None = None, *, settle: bool | None = None
+    ) -> Delivery | None:
+        """Claim the reply that has waited longest, or return None if no reply is claimable.
 
-        `recipients` are the names whose replies are wanted: by default the `principal` of the settings, and
-        without one all.
+        `recipients` restricts the claim to replies for these names. It defaults to the `principal` setting, or to all
+        recipients if there is no principal. `settle` is deprecated and has no effect.
         """
+        warn_of_settle(settle)
         return self._units.write(lambda unit: ReplyRepository(unit).claim(owner, recipients))
 
     def renew_reply(self, delivery: Delivery) -> Delivery:

@@ -27,7 +27,7 @@ def test_6_10_the_remote_queue_takes_and_uses_every_argument():
     for name, method in inspect.getmembers(RemoteQueue, inspect.isfunction):
         if not name.startswith("_") and method is not getattr(Queue, name):
             assert parameters(method) == parameters(getattr(Queue, name)), name
-            method = inspect.unwrap(method)  # Without the deprecated arguments.
+            method = inspect.unwrap(method)  # Without the warning of a deprecated method.
             used = {*method.__code__.co_cellvars}
             for step in dis.get_instructions(method):
                 if "LOAD_FAST" in step.opname:

@@ -76,6 +76,21 @@ def test_the_same_under_asyncio(database_url, clock):
         assert asyncio.run(scenario()).message_id == "b"
 
 
+def test_settle_warns_once_at_the_callers_line(queue, database_url):
+    async def claim():
+        async with AsyncQueue.open(database_url, **SETTINGS) as awaited:
+            await awaited.claim("w", settle=True)
+            await awaited.claim_batch("w", 2, settle=False)
+            await awaited.claim_reply("d", settle=True)
+
+    with pytest.warns(DeprecationWarning, match="argument settle") as warnings:
+        queue.claim("w", settle=True)
+        queue.claim_batch("w", 2, settle=False)
+        queue.claim_reply("d", settle=True)
+        asyncio.run(claim())
+    assert [warning.filename for warning in warnings] == [__file__] * 6
+
+
 def test_a_backoff_has_both_names():
     with deprecated("Backoff(first=)"):
         backoff = Backoff(first_seconds=1, factor=2, cap_seconds=5)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from recovery.compat.deprecation import takes_settle
+from recovery.compat.deprecation import warn_of_settle
 from recovery.compat.methods import FormerTaskMethods
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model import states
@@ -47,15 +47,20 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
     Nothing is durable until you commit. Until then, the rows that a call has changed stay locked.
     """
 
-    @takes_settle
-    def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:
-        """Claim the task that comes first in these queues, or return None if there is none."""
+    def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool | None = None) -> Claim | None:
+        """Claim the next task in these queues, or return None if no task is claimable.
+
+        `owner` is the worker's name. `settle` is deprecated and has no effect.
+        """
+        warn_of_settle(settle)
         claims = self._units.write(lambda unit: ClaimRepository(unit).claim_batch(owner, 1, queues))
         return claims[0] if claims else None
 
-    @takes_settle
-    def claim_batch(self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES) -> list[Claim]:
-        """Claim up to `limit` tasks at once."""
+    def claim_batch(
+        self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool | None = None
+    ) -> list[Claim]:
+        """Claim up to `limit` tasks at once. `settle` is deprecated and has no effect."""
+        warn_of_settle(settle)
         return self._units.write(lambda unit: ClaimRepository(unit).claim_batch(owner, limit, queues))
 
     def renew(self, claim: Claim) -> Claim:
