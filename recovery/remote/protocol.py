@@ -19,6 +19,8 @@ from recovery.model.messages import Task
 T = TypeVar("T")
 
 PROTOCOL: Final = 5
+STRICT_FIELDS: Final = 2
+"""The first protocol whose service refuses an unknown field instead of ignoring it."""
 NAMED_STEPS: Final = 3
 """The first protocol with names, arguments and notes of steps, and with the warnings of a retry."""
 APPROVALS: Final = 4

@@ -16,7 +16,6 @@ from recovery.compat.deprecation import warn_of_settle
 from recovery.compat.methods import FormerQuiet
 from recovery.compat.sessions import HasSession
 from recovery.errors import (
-    InvalidEnvelope,
     Misconfigured,
     NotFound,
     RecoveryError,
@@ -61,7 +60,7 @@ from recovery.queue import NOT_ENDED, Queue
 from recovery.queue.queue import wait_until
 from recovery.queue.runtime import NOT_OFFERED
 from recovery.remote.bodies import claim_body, delay_body, following_body, message_body
-from recovery.remote.protocol import EVENTS, QUEUE_LIMITS, from_json, in_path
+from recovery.remote.protocol import COSTS, EVENTS, FUNCTION_FILTER, NAMED_STEPS, QUEUE_LIMITS, from_json, in_path
 from recovery.remote.runtime import RemoteRuntime
 from recovery.remote.service import RemoteService, checked_task_id, worker_name
 from recovery.repositories import InboxRepository, TaskRepository
@@ -192,7 +191,7 @@ class RemoteQueue(HasSession, FormerQuiet):
 
     def emit(self, name: str, payload: Payload | None = None, *, to: str) -> Ack:
         event = event_message(name, payload, to, self.settings.principal, self.settings)
-        self._service.check_knows(EVENTS, "events")
+        self._service.require(EVENTS, "events")
         body = {"to": event.queue, "name": event.title, "payload": json.loads(event.payload)}
         answer = self._service.call("POST", "/events", body, repeatable=True)
         return Ack(STORED, answer["task"], answer["duplicate"])
@@ -232,8 +231,7 @@ class RemoteQueue(HasSession, FormerQuiet):
             options["expires_in"] = checked_expiry(expires_in)
         if budget_usd is not None:
             options["budget_usd"] = BUDGET.check(budget_usd, "budget_usd")
-            if not self._service.knows_costs():
-                raise InvalidEnvelope("The service is too old for budgets. Upgrade the service.", field="budget_usd")
+            self._service.require(COSTS, "budgets", field="budget_usd")
         answer = self._act("retry", task_id, by, options | ({} if why is None else {"why": safe_text(why)}))
         return Retried(STORED, answer["task"], answer["duplicate"], tuple(answer.get("warnings", ())))
 
@@ -267,7 +265,7 @@ class RemoteQueue(HasSession, FormerQuiet):
                 raise refusal
 
     def retry_warnings(self, task_ids: Iterable[str], *, from_start: bool = False) -> dict[str, tuple[str, ...]]:
-        warnings, is_new = {}, self._service.knows_named_steps()
+        warnings, is_new = {}, self._service.supports(NAMED_STEPS)
         for task_id in list(limited(task_ids, "task_ids")):
             with suppress(NotFound):
                 path = f"/retry-warnings/{checked_task_id(task_id)}?from_start={str(bool(from_start)).lower()}"
@@ -286,8 +284,7 @@ class RemoteQueue(HasSession, FormerQuiet):
         options: dict[str, Any] = {} if why is None else {"why": safe_text(why)}
         if result is not NO_RESULT:
             options["result"] = json.loads(encoded_json(result, "result", self.settings.result_bytes_max))
-        if not self._service.knows_named_steps():
-            raise InvalidEnvelope("The service is too old for resolve. Upgrade the service.", field="resolve")
+        self._service.require(NAMED_STEPS, "resolve", field="resolve")
         return from_json(Resolved, self._act("resolve", task_id, by, options))
 
     def _act(self, verb: str, task_id: str, by: Actor, options: dict[str, Any]) -> Any:
@@ -303,11 +300,10 @@ class RemoteQueue(HasSession, FormerQuiet):
     tasks = _reused(TaskRepository.tasks)
 
     def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
-        if (wanted.function is not None or wanted.state == OPEN) and not self._service.knows_function_filter():
-            field, name = (
-                ("state", "the state open") if wanted.function is None else ("function", "a filter by function")
-            )
-            raise InvalidEnvelope(f"The service is too old for {name}. Upgrade the service.", field=field)
+        if wanted.function is not None:
+            self._service.require(FUNCTION_FILTER, "a filter by function", field="function")
+        elif wanted.state == OPEN:
+            self._service.require(FUNCTION_FILTER, "the state open", field="state")
         query = wanted.arguments() | {"newest": str(newest).lower()}
         tasks: list[Task] = []
         while len(tasks) < limit:
@@ -352,7 +348,7 @@ class RemoteQueue(HasSession, FormerQuiet):
 
     def limit(self, queue: str, *, rate: str | None = None, running: int | None = None, fair: bool = False) -> None:
         path = f"/limits/{in_path(checked_limits(queue, rate, running, fair))}"
-        self._service.check_knows(QUEUE_LIMITS, "limits")
+        self._service.require(QUEUE_LIMITS, "limits")
         limits = {name: value for name, value in {"rate": rate, "running": running, "fair": fair}.items() if value}
         self._service.call("PUT", path, limits, repeatable=True)
 

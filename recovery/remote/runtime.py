@@ -28,8 +28,8 @@ from recovery.operations.firing import Fired
 from recovery.queue.runtime import Runtime
 from recovery.queue.waking import Wake, Watching
 from recovery.remote.bodies import claim_body, cost_body, identity_body, update_body
-from recovery.remote.protocol import APPROVALS, NAMED_STEPS, QUEUE_LIMITS, STEP_FACTS, from_json, in_path
-from recovery.remote.service import RemoteService, checked_task_id, worker_name
+from recovery.remote.protocol import APPROVALS, COSTS, NAMED_STEPS, QUEUE_LIMITS, STEP_FACTS, from_json, in_path
+from recovery.remote.service import RemoteService, checked_task_id, too_old, worker_name
 from recovery.storage.log import warn_once
 
 WATCH_SECONDS: Final = 20.0
@@ -72,7 +72,7 @@ class RemoteRuntime(Runtime):
             "isolated_from": exchange.isolated_from,
             "is_idle": exchange.is_idle,
         }
-        if exchange.costs and self._service.knows_costs():  # An older service has no budgets either.
+        if exchange.costs and self._service.supports(COSTS):  # An older service has no budgets either.
             body["costs"] = list(map(cost_body, exchange.costs))
         return from_json(Exchanged, self._service.call("POST", "/exchanges", body))
 
@@ -85,7 +85,7 @@ class RemoteRuntime(Runtime):
         return [from_json(StepItem, item) for item in items]
 
     def begin_once(self, claim: Claim, step: NewStep) -> str | None:
-        if not self._service.knows_step_facts():
+        if not self._service.supports(STEP_FACTS):
             return None
         answer = self._service.use_claim("begin", claim, repeatable=True, number=step.number, name=step.function)
         refusal: str | None = answer["refusal"]
@@ -98,12 +98,12 @@ class RemoteRuntime(Runtime):
         self._service.use_claim("once", claim, repeatable=True, **body)
 
     def check_named_steps(self) -> None:
-        if not self._service.knows_named_steps():
+        if not self._service.supports(NAMED_STEPS):
             raise Misconfigured("The service is too old for named steps. Upgrade the service, then retry the task.")
 
     def check_approvals(self, people: Sequence[str]) -> None:
         if self._service.protocol < APPROVALS:
-            raise Misconfigured("The service is too old for approvals. Upgrade the service.")
+            raise too_old("approvals")
         self.check_may_send(people)
 
     def decide_approval(self, claim: Claim, guard: Guard) -> Decision:
@@ -149,7 +149,7 @@ class RemoteRuntime(Runtime):
         try:
             notice = self._service.call("POST", "/notices/claim", body)
         except NotFound:
-            raise Misconfigured("The service is too old to deliver questions. Upgrade the service.") from None
+            raise too_old("delivering questions") from None
         return None if notice is None else from_json(Delivery, notice)
 
     def renew_notice(self, delivery: Delivery) -> Delivery:

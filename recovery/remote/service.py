@@ -9,11 +9,11 @@ from urllib.parse import parse_qs
 import sqlalchemy as sa
 
 from recovery.compat.wire import missing_in_v1_service, without_traces
-from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, Unauthorized
+from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized
 from recovery.model.messages import Actor, AuthContext, Claim
 from recovery.model.validation import checked_text
 from recovery.remote.bodies import claim_body
-from recovery.remote.protocol import COSTS, FUNCTION_FILTER, NAMED_STEPS, STEP_FACTS, TOLD_LIMITS
+from recovery.remote.protocol import STRICT_FIELDS, TOLD_LIMITS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
@@ -74,41 +74,29 @@ class RemoteService:
         if name not in (None, self.settings.principal):
             raise Unauthorized(f"This token belongs to {self.settings.principal!r}: you cannot act as another.")
 
-    def knows_named_steps(self) -> bool:
-        """Whether the service has named steps, and what came with them. If not, ask again: it may be upgraded."""
-        return self._speaks(NAMED_STEPS)
-
-    def knows_costs(self) -> bool:
-        """The same for costs and budgets."""
-        return self._speaks(COSTS)
-
-    def knows_function_filter(self) -> bool:
-        """The same for lists by function, and of open tasks."""
-        return self._speaks(FUNCTION_FILTER)
-
-    def knows_step_facts(self) -> bool:
-        """The same for cleanups, and the beginning of a `once`."""
-        return self._speaks(STEP_FACTS)
-
-    def check_knows(self, protocol: int, feature: str) -> None:
-        """Raise Misconfigured if the service is older than the protocol that has brought a feature."""
-        if not self._speaks(protocol):
-            raise Misconfigured(f"The service is too old for {feature}. Upgrade the service.")
-
-    def _speaks(self, protocol: int) -> bool:
+    def supports(self, protocol: int) -> bool:
+        """Whether the service has this protocol or a later one. If not, ask it again: it may have been upgraded."""
         if self.protocol < protocol:
             self.protocol = self.call("GET", "/token").get("protocol", 1)
         return self.protocol >= protocol
+
+    def require(self, protocol: int, feature: str, *, field: str | None = None) -> None:
+        """Raise `too_old` unless the service supports the protocol that introduced a feature."""
+        if not self.supports(protocol):
+            raise too_old(feature, field=field)
 
     def _check_v1_offers(self, method: str, path: str, body: Any) -> None:
         """Refuse what the service of 2c0ea14 would ignore in silence."""
         route, _, query = path.partition("?")
         missing = missing_in_v1_service(method, route, [*parse_qs(query), *(body if type(body) is dict else ())])
-        if missing is None:
-            return
-        self.protocol = self._client.call("GET", "/token").get("protocol", 1)  # It may be upgraded by now.
-        if self.protocol == 1:
-            raise InvalidEnvelope(f"The service is too old for {missing}. Upgrade the service.", field=missing)
+        if missing is not None:
+            self.require(STRICT_FIELDS, missing, field=missing)
+
+
+def too_old(feature: str, *, field: str | None = None) -> RecoveryError:
+    """Return the error for a feature that the service lacks: InvalidEnvelope with a `field`, else Misconfigured."""
+    sentence = f"The service is too old for {feature}. Upgrade the service."
+    return Misconfigured(sentence) if field is None else InvalidEnvelope(sentence, field=field)
 
 
 def worker_name(owner: str) -> str:
