@@ -74,7 +74,8 @@ class AsyncDatabase(Awaiting, Generic[D]):
     @property
     def _sync(self) -> D:
         if self._database is None:
-            raise Misconfigured(f"It is not open yet. Write: async with {type(self).__name__}.open(url) as …")
+            name = type(self).__name__
+            raise Misconfigured(f"This {name} is not open yet. Use: async with {name}.open(url) as …")
         return self._database
 
     @property

@@ -73,7 +73,7 @@ class CallerCheck:
         return (
             f"queue.on() was given a connection to another database ({callers}) than the queue's ({own}). The "
             "queue's workers will not see what is sent there. Open the queue with the URL of your engine, engine.url, "
-            "and give the workers the same."
+            "and give the workers the same URL."
         )
 
 
@@ -94,7 +94,7 @@ class AsyncJoined(AsyncMethods):
 
     def __init__(self, bind: Any, open_queue: Callable[[], Awaitable[Any]]) -> None:
         if not is_async(bind):
-            raise Misconfigured("AsyncQueue.on() takes an AsyncConnection or AsyncSession. For others, use a Queue.")
+            raise Misconfigured("AsyncQueue.on() takes an AsyncConnection or AsyncSession. Otherwise, use a Queue.")
         self._bind = bind() if is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session") else bind
         self._open_queue = open_queue
         self._methods: Methods | None = None

@@ -223,7 +223,7 @@ class PrincipalMethods(Methods):
         self.runtime = DatabaseRuntime(own.transactions, settings, own.watches)
 
 
-NOT_ENDED: Final = "The task has not ended yet. Wait again, or see what it waits for with: recovery show"
+NOT_ENDED: Final = "The task has not ended yet. Wait again, or check its status with: recovery show"
 
 
 def wait_until(timeout_seconds: Duration) -> float:

@@ -30,8 +30,8 @@ ANSWER_SECONDS: Final = 30.0
 """How long an answer may take."""
 PAUSE_SECONDS: Final = (0.1, 0.5)
 """How long to wait before a request is sent again."""
-LOST: Final = "The answer of the service was lost. The change is either stored or not: look before you call again."
-REPEAT: Final = "The answer of the service was lost. Do the same again, with the same id or claim. It is stored once."
+LOST: Final = "The service's response was lost, so the change may or may not be stored. Check before you call again."
+REPEAT: Final = "The service's response was lost. Repeat the call with the same id or claim: it is stored only once."
 HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
 """What the service answers if it has understood the request."""
@@ -52,7 +52,7 @@ class Client:
 
     def __init__(self, url: sa.URL) -> None:
         if url.host is None:
-            raise errors.Misconfigured("The URL of the service has no host. Write https://HOST")
+            raise errors.Misconfigured("The URL of the service has no host. Use https://HOST")
         self.url = with_token(url)
         self._token = read_token(self.url)
         place = sa.URL.create(url.drivername, host=url.host, port=url.port, database=url.database)
@@ -84,7 +84,7 @@ class Client:
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         if data is not None and 0 < self.bytes_max < len(data):
             raise errors.InvalidEnvelope(
-                f"This has {len(data)} bytes as JSON, and the service takes {self.bytes_max} at once. Send less.",
+                f"The request is {len(data)} bytes as JSON, and the service's limit is {self.bytes_max}. Send less.",
                 limit=self.bytes_max,
             )
         unknown: errors.CommitUnknown | None = None
@@ -152,7 +152,7 @@ class Client:
             error = error.original_error
         if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
             return errors.Misconfigured(
-                "The certificate of the service is not trusted. SSL_CERT_FILE names a file with its authority."
+                "The certificate of the service is not trusted. Set SSL_CERT_FILE to the certificate of its CA."
             )
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
             return self._unreachable(getattr(error.__cause__, "strerror", None))
@@ -190,7 +190,7 @@ class Client:
             pass  # It is not from our service, but perhaps from a proxy before it.
         if answer.status == 413:
             return errors.InvalidEnvelope(
-                "A proxy refuses a request of this size. Raise its limit (client_max_body_size)."
+                "A proxy rejected the request as too large. Raise its limit (client_max_body_size)."
             )
         if answer.status >= 500:
             return self._lost(method)
@@ -201,7 +201,7 @@ class Client:
         if location := answer.headers.get("Location"):
             return errors.Misconfigured(f"The service is at another address. Use {location.partition('/v1/')[0]}")
         return errors.Misconfigured(
-            f"No service of recovery is at {self._connections.name}: it answers with status {answer.status}."
+            f"No recovery service was found at {self._connections.name} (HTTP status {answer.status}). Check the URL."
         )
 
 
@@ -245,7 +245,9 @@ def read_token(url: sa.URL) -> str:
         except OSError as error:  # The name is not shown: it may be the token, put in the wrong variable.
             raise Misconfigured(f"The file in RECOVERY_TOKEN_FILE cannot be read: {error.strerror}.") from None
         if len(data) > TOKEN_BYTES_MAX:
-            raise Misconfigured(f"The file in RECOVERY_TOKEN_FILE has over {TOKEN_BYTES_MAX} bytes, so it is no token.")
+            raise Misconfigured(
+                f"The file in RECOVERY_TOKEN_FILE is too large for a token (over {TOKEN_BYTES_MAX} bytes)."
+            )
         token = data.decode(json.detect_encoding(data), errors="replace")  # PowerShell writes UTF-16.
     if not re.fullmatch("[!-~]+", token.strip()):
         raise Misconfigured(f"A service needs a token. {remedy} what `recovery token create` prints.")

@@ -39,7 +39,7 @@ class Connections:
             self._proxy = _proxy_for(parse_url(base_url))
         except LocationValueError:
             raise Misconfigured(
-                "The URL of the service or of the proxy cannot be read. Write http://HOST:PORT"
+                "The URL of the service or of the proxy cannot be read. Use the form http://HOST:PORT"
             ) from None
         self.name = base_url if self._proxy is None else f"{base_url} (through the proxy {self._proxy.netloc})"
         self._pools = self._new_pools()
@@ -97,9 +97,7 @@ def _proxy_for(service: Url) -> Url | None:
         return None
     proxy = parse_url(address if "://" in address else f"http://{address}")
     if proxy.scheme not in ("http", "https") or not proxy.host:
-        raise Misconfigured(
-            f"{service.scheme}_proxy must be an HTTP proxy. To go without, add the service to no_proxy."
-        )
+        raise Misconfigured(f"{service.scheme}_proxy must be an HTTP proxy. To bypass it, add the service to no_proxy.")
     return proxy
 
 

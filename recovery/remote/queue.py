@@ -387,7 +387,7 @@ def _check_settings(settings: dict[str, Any], principal: str | None) -> None:
     if not set(settings.pop("allowed_sources", ())) <= {principal}:
         raise Misconfigured(f"With this token, all messages are from {principal!r}.")
     if unknown := [setting for setting, value in settings.items() if value]:
-        raise Misconfigured(f"{unknown[0]} cannot be set here: the service has its own settings.")
+        raise Misconfigured(f"{unknown[0]} cannot be set on a client: the service has its own settings.")
 
 
 def _renewed(claim: Claim, answer: dict[str, Any]) -> Claim:

@@ -78,7 +78,9 @@ class RemoteRuntime(Runtime):
 
     def check_may_send(self, queues: Sequence[str]) -> None:
         if missing := [name for name in queues if name not in self._service.sends_to]:
-            raise Misconfigured(f"This token may not send to {missing[0]!r}. Create one that names it with --send.")
+            raise Misconfigured(
+                f"This token may not send to {missing[0]!r}. Create a token that lists this queue in --send."
+            )
 
     def steps(self, claim: Claim, number: int | None = None) -> list[StepItem]:
         items = self._service.use_claim("steps", claim, repeatable=True, **({} if number is None else {"step": number}))

@@ -72,7 +72,9 @@ class RemoteService:
         """Raise Unauthorized for another name than the token's."""
         name = by.principal if isinstance(by, AuthContext) else by
         if name not in (None, self.settings.principal):
-            raise Unauthorized(f"This token belongs to {self.settings.principal!r}: you cannot act as another.")
+            raise Unauthorized(
+                f"This token belongs to {self.settings.principal!r}: you cannot act as another principal."
+            )
 
     def supports(self, protocol: int) -> bool:
         """Whether the service has this protocol or a later one. If not, ask it again: it may have been upgraded."""

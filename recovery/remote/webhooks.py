@@ -87,7 +87,7 @@ def _checked_address(url: str) -> Url:
         address = parse_url(str(url).strip())
         if address.host and (address.scheme == "https" or (address.scheme == "http" and is_loopback(address.host))):
             return address
-    raise Misconfigured("Write the address of a webhook as https://HOST/PATH. Only localhost may have http://.")
+    raise Misconfigured("The URL of a webhook must have the form https://HOST/PATH. Only localhost may use http://.")
 
 
 def is_loopback(host: str) -> bool:

@@ -62,7 +62,7 @@ def task_filter(**criteria: Any) -> TaskFilter:
 def checked_page(limit: int, after: Task | None) -> int:
     """Check which page of tasks is wanted, and return its size."""
     if after is not None and not hasattr(after, "task_id"):
-        raise InvalidEnvelope("after must be the last Task of the page before.", field="after")
+        raise InvalidEnvelope("after must be the last Task of the previous page.", field="after")
     return checked_int(limit, "limit", 1, PAGE_MAX)
 
 

@@ -71,9 +71,9 @@ class EffectRepository(Repository):
         stored = sa.select(receipts.c.content_hash).where(receipts.c.reply_id == reply_id)
         stored_hash = self.connection.execute(stored.with_for_update(read=True, key_share=True)).scalar()
         if stored_hash is None:
-            raise StatementFailed("The receipt is gone, perhaps by a ROLLBACK in `apply`. Deliver the reply again.")
+            raise StatementFailed("The receipt is gone, perhaps because `apply` rolled back. Deliver the reply again.")
         if stored_hash != content_hash:
-            raise PayloadCollision(reply_id, "A reply never changes: ask who sends this one.")
+            raise PayloadCollision(reply_id, "A reply never changes, so check where this one came from.")
 
     def seen(self, reply_id: str) -> bool:
         """Whether the receipt of a reply is stored."""

@@ -164,7 +164,7 @@ class DeliveryRepository(Repository):
 
     def _task_id(self, delivery: Delivery) -> str:
         if type(delivery) is not Delivery:
-            raise InvalidEnvelope("delivery must be a Delivery, as claim_reply() returned it.", field="delivery")
+            raise InvalidEnvelope("delivery must be a Delivery returned by claim_reply().", field="delivery")
         return str(delivery.reply_id).removeprefix(self.leases.id_prefix)
 
 

@@ -113,7 +113,7 @@ def test_errors_are_those_of_the_contract(remote, api, monkeypatch):
         (PayloadCollision, "m-1", lambda: remote.send("code", {"n": 2}, message_id="m-1")),
         (InvalidEnvelope, "priority", lambda: remote.send("code", {"n": 2}, priority=10)),
         (InvalidEnvelope, "limit", lambda: remote.tasks(limit=0)),
-        (InvalidEnvelope, "at once", lambda: remote.receive_all(LARGE, AuthContext("shop"))),
+        (InvalidEnvelope, "the service's limit", lambda: remote.receive_all(LARGE, AuthContext("shop"))),
         (Unauthorized, "queue", lambda: remote.send("secret", {"n": 2})),
         (Unauthorized, "queue", lambda: remote.claim("w", ["code", "secret"])),
         (Unauthorized, "'shop'", lambda: remote.cancel(ack.task_id, by="boss")),

@@ -27,7 +27,7 @@ class RateRepository(Repository):
         """Count messages. Raises RateLimited, or InvalidEnvelope for so many that waiting would not help."""
         allowed, seconds = parse_rate(rate)
         if count > allowed:
-            sentence = f"The rate is {rate}, so at most {allowed} messages can be sent at once. Send shorter lists."
+            sentence = f"The rate is {rate}, so at most {allowed} messages can be sent at once. Send smaller batches."
             raise InvalidEnvelope(sentence, field="rate", limit=allowed)
         bucket = sa.select(table.c.rate_used, table.c.rate_used_at).where(is_it)
         row = self.fetch_first(RateRow, bucket.with_for_update())

@@ -58,7 +58,7 @@ class TokenRepository(Repository):
             expires_in = checked_seconds(expires_in, "expires_in", 0.001, SECONDS_MAX)
         if answers and works_on:
             raise InvalidEnvelope(
-                "A token that works cannot answer questions: an agent could approve its own work. Create two tokens.",
+                "A worker's token cannot answer questions: an agent could approve its own work. Create two tokens.",
                 field="answers",
             )
         rights = {

@@ -67,7 +67,7 @@ class ContinuationRepository(Repository):
 def _check_done(row: StoredTaskRow) -> None:
     name = own_message_id(row.message_id)
     if as_task(row).is_question:
-        raise WrongState("A question cannot be continued. Name the task that has asked it.")
+        raise WrongState("A question cannot be continued. Continue the task that asked it.")
     if row.state != states.DONE:
         command = suggested("retry" if row.state in states.TASK_ENDED else "wait", row.task_id[:12])
         raise WrongState(f"Message {name!r} cannot be continued: its task is {row.state}, not done. Run: {command}")

@@ -75,7 +75,7 @@ class LookupRepository(Repository):
         row = self.stored(task_id)
         is_own = row is not None and (principal == row.sender or (may_be_recipient and principal == row.reply_to))
         if not is_own and principal not in self.settings.operators:
-            raise Unauthorized("This principal may not do this. The task's sender and operators may.")
+            raise Unauthorized("This principal may not do this. Only the task's sender or an operator may.")
         return principal
 
     def task_id_of(self, identity: str, by: Actor) -> str:

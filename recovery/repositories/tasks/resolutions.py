@@ -65,10 +65,15 @@ class ResolutionRepository(Repository):
     ) -> Resolved:
         prefix = request.task_id[:12]
         if result is None:
-            raise WrongState(f"A call or question is closed with its request: {suggested('resolve', prefix)}")
+            raise WrongState(
+                f"A call or question cannot be closed by itself. Close its request: {suggested('resolve', prefix)}"
+            )
         if call.max_attempts == QUESTION_ATTEMPTS:
             command = suggested("show", call.task_id[:12]) if call.ended_at is None else suggested("retry", prefix)
-            raise WrongState(f"Only an answer ends a question, and only an event ends a wait. Next: {command}")
+            raise WrongState(
+                "This call cannot be resolved. Only an answer ends a question, and only an event ends a wait. "
+                f"Run: {command}"
+            )
         latest = call
         while (retry := self.lookups.stored(retry_id(latest.sender, latest.task_id))) is not None:
             latest = retry

@@ -136,7 +136,7 @@ class RetryRepository(Repository):
     def _refusal_of_call(self, call: IdentifiedTaskRow) -> WrongState:
         request = self.lookups.request_of(call.task_id)
         return WrongState(
-            "A call or question cannot be retried by itself, since its caller may have acted on its end. "
+            "A call or question cannot be retried by itself, since its caller may have acted on its outcome. "
             f"Retry the task that it belongs to: {suggested('retry', request.task_id[:12])}"
         )
 
@@ -147,7 +147,7 @@ def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) ->
         return None
     name, command = own_message_id(task.message_id), suggested("retry", task.task_id[:12])
     why = "was closed" if is_closed else "has been retried meanwhile"
-    return WrongState(f"Message {name!r} {why}, so a bulk retry leaves it alone. To retry it, run: {command}")
+    return WrongState(f"Message {name!r} {why}, so a bulk retry skips it. To retry it, run: {command}")
 
 
 def _refusal_of_spent(row: NamedTaskRow, cost: RequestCost) -> WrongState:
@@ -156,7 +156,7 @@ def _refusal_of_spent(row: NamedTaskRow, cost: RequestCost) -> WrongState:
     )
     return WrongState(
         f"Message {own_message_id(row.message_id)!r} cannot be retried: {amounts}. "
-        f"To go on, give it a larger one: {suggested('retry', row.task_id[:12], budget_usd='AMOUNT')}"
+        f"Retry it with a larger budget: {suggested('retry', row.task_id[:12], budget_usd='AMOUNT')}"
     )
 
 
@@ -165,5 +165,5 @@ def _refusal(row: NamedTaskRow, *, is_incomplete: bool) -> WrongState | None:
         return WrongState(f"Message {own_message_id(row.message_id)!r} cannot be retried: its task is {row.state}.")
     if is_incomplete:
         command = suggested("retry", row.task_id[:12], from_start=True)
-        return WrongState(f"A call of this task was purged, so it cannot go on. Run: {command}")
+        return WrongState(f"A call of this task was purged, so the task cannot continue. Run: {command}")
     return None

@@ -23,7 +23,7 @@ class EventRepository(Repository):
         try:
             (ack,) = MessageRepository(self.unit).receive([event])
         except PayloadCollision:
-            raise PayloadCollision(name, "An event never changes. If it repeats, put a number into its name.") from None
+            raise PayloadCollision(name, "An event never changes. Give each occurrence its own name.") from None
         endings, result = EndingRepository(self.unit), arrival(name, event.payload)
         rows = endings.leases.lock(waits.take(event.task_id)).values()
         endings.end(states.DONE, [(row, result) for row in rows if row.state == states.BLOCKED and not row.is_late()])

@@ -50,7 +50,7 @@ class QuestionRepository(Repository):
     def answer(self, task_id: str, answer: str, by: Actor, comment: str | None = None) -> None:
         """End a question with its answer, and wake its caller."""
         if type(answer) is not str or not answer.strip():
-            raise InvalidEnvelope("answer must be a text that is not empty.", field="answer")
+            raise InvalidEnvelope("answer must be a non-empty string.", field="answer")
         result = encoded_json(answer, "answer", ANSWER_BYTES_MAX)
         comment = checked_comment(comment)
         endings = EndingRepository(self.unit)
@@ -75,7 +75,7 @@ class QuestionRepository(Repository):
             person = f"{question.queue!r}," if question.is_question else "the person"
             raise Unauthorized(f"Only {person} who was asked, or an operator, may answer.")
         if name == question.sender and question.is_question:
-            raise Unauthorized(f"{name!r} has asked this question, and so may not answer it.")
+            raise Unauthorized(f"{name!r} asked this question, and so may not answer it.")
         return name
 
     def _answer_refusal(self, row: TaskRow, question: Task, answer: str) -> str | None:
