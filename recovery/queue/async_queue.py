@@ -51,7 +51,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
     _engine: sa.Engine | AsyncEngine | None = None
 
     def __init__(self, engine: sa.Engine | AsyncEngine, **settings: Unpack[OpenArguments]) -> None:
-        """Use your engine. Beside an AsyncEngine, it makes connections of its own with the same URL and arguments."""
+        """Use your engine. Given an AsyncEngine, this opens its own connections with the same URL and arguments."""
         inner: Any = getattr(engine, "sync_engine", engine)
         self._prepare(partial(self._kind if inner is engine else self._kind._for_async_engine, inner, **settings))
         self._engine = engine
@@ -85,7 +85,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
     @property
     def engine(self) -> sa.Engine | AsyncEngine:
-        """The engine that it was given, else the one that its threads use."""
+        """The engine that you passed, or else the one that was opened from the URL."""
         return self._engine or self._sync.engine
 
     async def close(self) -> None:
@@ -163,9 +163,9 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     restored = awaited(Queue.restored)
 
     def on(self, connection: AsyncBind) -> AsyncMethods:
-        """Return the same methods for use in the transaction of your AsyncConnection or AsyncSession.
+        """Return the queue's methods bound to the transaction of your AsyncConnection or AsyncSession.
 
-        They are durable after your COMMIT. The driver is psycopg, asyncpg or aiosqlite.
+        Changes are durable once you commit. The supported drivers are psycopg, asyncpg and aiosqlite.
         """
         return AsyncJoined(connection, self._opened_sync)
 

@@ -49,14 +49,14 @@ POLL_SECONDS: Final = (0.05, 0.5)
 class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     """Messages, tasks and replies in one database.
 
-    It has the methods of the repositories, and runs each in a transaction of its own: what a method has changed is
-    durable when it returns. Threads that call `send`, `receive` or `finish` at once share a COMMIT.
+    A queue has the methods of the repositories, and runs each call in its own transaction, so changes are durable when
+    the call returns. Threads that call `send`, `receive` or `finish` concurrently share a COMMIT.
     """
 
     # `RemoteQueue` registers itself as a Queue: hence ABCMeta.
 
     def __init__(self, engine: sa.Engine, *, lazy: bool = False, **settings: Unpack[SettingsArguments]) -> None:
-        """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. You dispose of it yourself."""
+        """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. Disposing of it is up to you."""
         Database.__init__(self, engine, lazy=lazy, **settings)
         Methods.__init__(self, self.settings, self._transactions, GroupCommits(lambda: self._units))
         self._check_caller = CallerCheck(self._transactions)
@@ -67,13 +67,14 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def open(
         cls, url: str | sa.URL | None = None, *, lazy: bool = False, **settings: Unpack[SettingsArguments]
     ) -> Self:
-        """Open a database by its URL, `sqlite:///file.db` or `postgresql://user@host/database`, or a service.
+        """Open a database or a service by its URL, such as `sqlite:///file.db` or `postgresql://user@host/database`.
 
-        Without a URL, this is the environment variable RECOVERY_URL, else `recovery.db` in the user's data folder. A
-        service has a URL such as `https://queue.example`, and needs the token in RECOVERY_TOKEN: it offers the methods
-        for senders and workers. Section 10 of the contract lists the settings. No table is changed. Raises
-        SchemaMismatch if `recovery migrate` has to be run first. With `lazy`, a database is connected and checked only
-        at the first call.
+        `url` defaults to the environment variable RECOVERY_URL, or else to `recovery.db` in the user's data folder. A
+        service has a URL such as `https://queue.example`, requires a token in RECOVERY_TOKEN, and offers the methods
+        for senders and workers. Section 10 of the contract lists the settings.
+
+        Opening never changes a table. Raises SchemaMismatch if you need to run `recovery migrate` first. With `lazy`,
+        connecting to the database and checking its schema are deferred until the first call.
         """
         url = url_or_default(url)
         if not is_service(url):
@@ -92,9 +93,9 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     @overload
     def on(self, connection: AsyncBind) -> AsyncMethods: ...
     def on(self, connection: Bind | AsyncBind) -> Methods | AsyncMethods:
-        """Return the same methods for use in your own transaction. They are durable after your COMMIT.
+        """Return the queue's methods bound to your own transaction. Changes are durable once you commit.
 
-        `connection` is a Connection or Session of SQLAlchemy. With an AsyncConnection or AsyncSession, the methods are
+        `connection` is a SQLAlchemy Connection or Session. With an AsyncConnection or AsyncSession, the methods are
         coroutines.
         """
 
@@ -108,7 +109,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def receive_batch(self, envelopes: Iterable[Envelope], auth: AuthContext) -> list[Ack]:
         """Store messages one by one, each in its own transaction.
 
-        Raises BatchFailed at the first that is refused, with the acks for those before it.
+        Stops at the first message that is refused, and raises BatchFailed with the acks of the earlier ones.
         """
         acks: list[Ack] = []
         try:
@@ -119,9 +120,10 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         return acks
 
     def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
-        """Return the task as soon as it has ended. For a task that was retried, this is the latest retry.
+        """Wait for a task to end, and return it. If the task was retried, wait for its latest retry.
 
-        Nothing is changed, and you can call it again. Raises TimeoutError when the time is up, and NotFound.
+        Waiting changes nothing, so you can call this again. Raises TimeoutError after `timeout_seconds`, and NotFound
+        for an unknown id.
         """
         alarm = Alarm()
         with ExitStack() as stack:
@@ -138,9 +140,11 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     ) -> Dispatched | None:
         """Deliver one reply: claim it, call `receiver.accept(reply_id, payload)`, and store the outcome.
 
-        `recipients` are the names whose replies are wanted: by default the principal of this queue, without one all.
-        Return None if no reply is waiting. An error of the receiver is stored, not raised. Raises Fenced if the lease
-        ended before the receiver returned; the reply is then delivered again.
+        `recipients` restricts delivery to replies for these names. It defaults to the queue's principal, or to all
+        recipients if there is no principal. Returns None if no reply is waiting.
+
+        An error from the receiver is stored, not raised. Raises Fenced if the lease expires before the receiver
+        returns. The reply is then delivered again.
         """
         delivery.check_receiver(receiver)
         claimed = self.claim_reply(owner, recipients)
@@ -151,29 +155,30 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         return attempt.settle(self.settle)
 
     def purge(self, report: Callable[[int], object] = lambda _: None) -> int:
-        """Delete tasks that ended 30 days ago (`retention_seconds`), and all that belongs to them. Return their number.
+        """Delete tasks that ended over `retention_seconds` ago (30 days by default), and return how many.
 
-        A task stays as long as a retry of it is open or younger. Receipts are deleted after twice the time. This
-        leaves the database to others between its transactions. `report` is called with the number so far.
+        Everything that belongs to a task is deleted with it. A task is kept while one of its retries is open or still
+        retained. Receipts are kept twice as long. The purge runs in batches, so other connections can write in between.
+        `report` is called with the running total.
         """
         return maintenance.purge(self._transactions, self.settings, report)
 
     def backup(self, file: str | PathLike[str]) -> None:
-        """Write a copy of the SQLite database to a new file, while others write. For PostgreSQL, use pg_dump."""
+        """Copy the SQLite database to a new file, even while it is in use. For PostgreSQL, use pg_dump."""
         maintenance.backup(self._transactions.engine, file)
 
     def restored(self) -> None:
-        """Call this after you have restored a copy of a PostgreSQL database, and before a worker starts.
+        """Invalidate all existing claims. Call this after restoring a PostgreSQL backup, before any worker starts.
 
-        Every claim from before is then invalid for ever. Running tasks can be claimed again, and that attempt does not
-        count.
+        Running tasks become claimable again, and their interrupted attempt does not count.
         """
         self._transactions.write(lambda connection: maintenance.restored(connection, self.settings), by_index=False)
 
     def reconcile(self) -> Reconciled:
         """Update all tasks and replies whose lease has expired or whose deadline has passed, one transaction each.
 
-        Workers and dispatchers do this too, before each claim. It also runs the sweep of clause 11.9.
+        Workers and dispatchers do the same before each claim. This also cancels open calls whose caller has ended, and
+        wakes suspended tasks that have no open call (clause 11.9).
         """
         unsettled: list[Unsettled] = []
         tasks = self._update_overdue(ClaimRepository, unsettled)
@@ -182,7 +187,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         return Reconciled(tasks, replies, tuple(unsettled))
 
     def fire_schedules(self) -> list[Ack]:
-        """Send the tasks of the schedules whose time has come. Workers and the service do this each minute."""
+        """Send the message of each schedule whose time has come. Workers and the service do this every minute."""
         return self.runtime.fire_schedules().acks
 
     def _update_overdue(self, repository: type[ClaimRepository | ReplyRepository], unsettled: list[Unsettled]) -> int:

@@ -15,7 +15,7 @@ from recovery.storage.settings import SettingsArguments
 
 
 class Receiver(Database, FormerRun):
-    """Stores receipts in a database, which can be another one than the queue's."""
+    """Stores receipts, so that each reply takes effect once. Its database need not be the queue's."""
 
     _apply: Apply | None = None
 
@@ -37,14 +37,14 @@ class Receiver(Database, FormerRun):
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
         """Store a reply, and call `apply(connection, reply_id, payload)` in the same transaction.
 
-        Without `apply`, the function given to `open` is called. It writes with this connection, and does not commit. If
-        it raises, nothing is stored. The same reply again returns `duplicate=True` without a call. Raises
-        PayloadCollision for the same id with another payload.
+        `apply` defaults to the function passed to `open`. It must write through this connection, and must not commit.
+        If it raises, nothing is stored. A duplicate returns `duplicate=True` without calling `apply`. Raises
+        PayloadCollision if the id is already stored with a different payload.
         """
         return self._receipts.accept(reply_id, payload, apply or self._apply)
 
     def seen(self, reply_id: str) -> bool:
-        """Whether the receipt of a reply is stored. Ask this before you deliver a dead reply again."""
+        """Return whether a receipt is stored for this reply. Check this before you replay a dead reply."""
         return self._receipts.seen(reply_id)
 
     def effect_count(self) -> int:

@@ -88,7 +88,10 @@ def _reused(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Re
 
 
 class RemoteQueue(HasSession, FormerQuiet):
-    """The methods of `Queue` that the service offers (clause 6.10). The others raise Misconfigured."""
+    """A queue that calls the HTTP service. `Queue.open` returns one for the URL of a service.
+
+    It has the methods of `Queue` that clause 6.10 of the contract lists. All others raise Misconfigured.
+    """
 
     open = Queue.open
 

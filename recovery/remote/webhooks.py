@@ -29,10 +29,11 @@ REMEDIES: Final = {
 
 
 class WebhookReceiver:
-    """Posts each reply to an `https://` address as a Standard Webhook. Give it to `dispatch_once` or a `Dispatcher`.
+    """Posts each reply to an `https://` URL as a Standard Webhook. Pass it to `dispatch_once` or a `Dispatcher`.
 
-    `secret` begins with `whsec_`. While you replace it, give both with white space between them: each one signs.
-    `timeout_seconds` is how long the address may be silent. Raises Misconfigured.
+    `secret` begins with `whsec_`. To rotate it, pass the old and new secrets separated by a space: each request is then
+    signed with both. `timeout_seconds` is how long to wait for a silent endpoint. Raises Misconfigured for an invalid
+    argument.
     """
 
     def __init__(self, url: str, secret: str, *, timeout_seconds: Duration = 30.0) -> None:

@@ -49,7 +49,7 @@ class JournalRepository(PublicRepository):
     """Reads the history of tasks in your transaction."""
 
     def of(self, task_id: str) -> list[Transition]:
-        """Return the state changes of a task and of its reply, the oldest first. An unknown id has none."""
+        """Return the state changes of a task and its reply, oldest first. The list is empty for an unknown id."""
 
         def read(unit: Unit) -> list[Transition]:
             row = LookupRepository(unit).stored(task_id)

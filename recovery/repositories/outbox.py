@@ -37,7 +37,7 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
         return self._units.write(lambda unit: ReplyRepository(unit).claim(owner, recipients))
 
     def renew_reply(self, delivery: Delivery) -> Delivery:
-        """Start a new lease now, and return the delivery with it. Raises Fenced if it is not valid any more."""
+        """Start a new lease and return the updated delivery. Raises Fenced if the delivery is no longer valid."""
         return self._units.write(lambda unit: ReplyRepository(unit).deliveries.renew(delivery), repeatable=True)
 
     def settle(
@@ -50,10 +50,10 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
         reached: bool = True,
         delay: Duration = 0.0,
     ) -> str:
-        """Store the outcome of a delivery. Return the new state: sent, pending or dead.
+        """Store the outcome of a delivery. Return the new state: `sent`, `pending` or `dead`.
 
-        `permanent` says that another attempt would fail in the same way. `reached=False` says that the receiver could
-        not be reached: then the attempt does not count. The next attempt waits for at least `delay` seconds.
+        Pass `permanent=True` if another attempt would fail in the same way. Pass `reached=False` if the receiver was
+        unreachable, so that the attempt does not count. The next attempt waits at least `delay` seconds.
         """
         outcome: dict[str, Any] = {"error": error, "permanent": permanent, "reached": reached, "delay": delay}
         return self._units.write(
@@ -61,10 +61,10 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
         )
 
     def replay(self, reply_id: str, by: Actor = None, why: str | None = None) -> None:
-        """Deliver a dead reply again, with new attempts. `by` and `why` are recorded.
+        """Schedule a dead reply for delivery again, with a fresh set of attempts. `by` and `why` are recorded.
 
-        With `question:` and the id of an open question, this delivers its dead notice again. Raises NotFound for an
-        unknown id, and WrongState if the reply is not dead, or is too old.
+        To replay the dead notice of an open question, pass `question:` followed by its id. Raises NotFound for an
+        unknown id, and WrongState if the reply is not dead or is too old.
         """
 
         def replay(unit: Unit) -> None:
@@ -84,14 +84,14 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
         limit: int = 10_000,
         after: Reply | None = None,
     ) -> list[Reply]:
-        """List up to `limit` replies, the oldest first; with `task_id`, only the reply of that task.
+        """List up to `limit` replies, oldest first. With `task_id`, list only that task's reply.
 
-        For the next page, set `after` to the last one of this page.
+        For the next page, set `after` to the last reply of this one.
         """
         return self._units.read(lambda unit: ReplyRepository(unit).replies(limit, state, recipient, after, task_id))
 
     def recipients(self) -> list[str]:
-        """List the names for whom a reply can be delivered now."""
+        """List the recipients that have a reply ready for delivery."""
         return self._units.read(lambda unit: ReplyRepository(unit).recipients(), by_index=True)
 
 

@@ -64,7 +64,10 @@ class PublicRepository:
     """Works in your transaction, under the rules of `Queue.on`: each call has a savepoint, and none commits."""
 
     def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
-        """Use a Connection or Session, and begin its transaction if need be. `settings` may be `queue.settings`."""
+        """Use a Connection or Session, and begin a transaction if it has none.
+
+        To share a queue's settings, pass `queue.settings`.
+        """
         if not isinstance(settings, Settings | None):
             raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
         if isinstance(connection, sa.Connection) and not connection.in_transaction():

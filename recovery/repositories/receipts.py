@@ -28,10 +28,11 @@ class ReceiptRepository(PublicRepository):
     """Stores the receipts of replies in your transaction, so that each reply takes effect once."""
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
-        """Store a reply, and call `apply(connection, reply_id, payload)`. If that raises, nothing is stored.
+        """Store a reply, and call `apply(connection, reply_id, payload)`. If `apply` raises, nothing is stored.
 
-        The same reply again returns `duplicate=True` without a call. Without `apply`, act on the reply yourself unless
-        it is a duplicate, and commit both together. Raises PayloadCollision for the same id with another payload.
+        A duplicate returns `duplicate=True` without calling `apply`. If you omit `apply`, act on the reply yourself
+        unless it is a duplicate, and commit both together. Raises PayloadCollision if the id is already stored with a
+        different payload.
         """
         apply = _with_own_errors(apply)
         return self._units.write(
@@ -39,7 +40,7 @@ class ReceiptRepository(PublicRepository):
         )
 
     def seen(self, reply_id: str) -> bool:
-        """Whether the receipt of a reply is stored."""
+        """Return whether a receipt is stored for this reply."""
         return self._units.read(lambda unit: EffectRepository(unit).seen(reply_id), by_index=True)
 
     def effect_count(self) -> int:

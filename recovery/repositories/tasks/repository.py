@@ -42,7 +42,7 @@ from recovery.repositories.workflows.questions import QuestionRepository
 
 
 class TaskRepository(PublicRepository, FormerTaskMethods):
-    """Claims, ends and reads tasks in your transaction. The end of a task stores its reply, too.
+    """Claims, ends and reads tasks in your transaction. Ending a task also stores its reply.
 
     Nothing is durable until you commit. Until then, the rows that a call has changed stay locked.
     """
@@ -64,27 +64,31 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         return self._units.write(lambda unit: ClaimRepository(unit).claim_batch(owner, limit, queues))
 
     def renew(self, claim: Claim) -> Claim:
-        """Start a new lease now, and return the claim with it. Raises Fenced if the claim is not valid any more."""
+        """Start a new lease and return the updated claim. Raises Fenced if the claim is no longer valid."""
         return self._units.write(lambda unit: ClaimRepository(unit).renew(claim), repeatable=True)
 
     def resume(self, claim: Claim) -> Claim:
-        """Renew a claim even if its lease has ended, and return the new claim. The old one is then invalid.
+        """Renew a claim even if its lease has expired, and return a new claim. The old one becomes invalid.
 
-        Raises Fenced if another worker has claimed the task since, or if it has ended. Raises Busy if the task
-        has lost its slot, and the limit of its queue leaves no other.
+        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task has lost its
+        slot and its queue is at its `running` limit.
         """
         return self._units.write(lambda unit: ClaimRepository(unit).resume(claim), repeatable=True)
 
     def checkpoint(self, claim: Claim, data: Any) -> None:
-        """Store up to 64 KiB of JSON for later attempts, in place of the last one: see `Claim.checkpoint`."""
+        """Store up to 64 KiB of JSON, replacing the previous checkpoint.
+
+        Later attempts read it from `Claim.checkpoint`.
+        """
         text = checked_checkpoint(claim, data)
         self._units.write(lambda unit: ClaimRepository(unit).checkpoint(claim, text), repeatable=True)
 
     def finish(self, claim: Claim, result: Any, then: Sequence[Message] = ()) -> None:
-        """End a task as done, and store its result and its reply. Also send up to 100 messages that follow from it.
+        """Mark a task as done, and store its result and its reply.
 
-        The same claim with the same result and messages again changes nothing. Raises Fenced if the claim is not valid
-        any more, and InvalidEnvelope for a result that cannot be stored.
+        `then` is a list of up to 100 follow-up messages to send in the same transaction. Repeating the call with the
+        same claim, result and messages changes nothing. Raises Fenced if the claim is no longer valid, and
+        InvalidEnvelope if the result cannot be stored.
         """
         checked = checked_finish(claim, result, self.settings.result_bytes_max)
         item = Finish(*checked, following_messages(then, claim.task_id, self.settings) if then else ())
@@ -97,7 +101,10 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         report_finish(claim)
 
     def finish_batch(self, items: Iterable[tuple[Claim, Any]]) -> list[Verdict]:
-        """Finish up to 10,000 tasks at once. Each has its own verdict: an error stops no other item."""
+        """Finish up to 10,000 tasks, given as `(claim, result)` pairs.
+
+        Returns a verdict for each pair. An error in one does not affect the others.
+        """
         checked = [self._checked_or_refused(item) for item in limited(items, "items")]
         verdicts = self._units.write(lambda unit: _finish(unit, checked), repeatable=True)
         for item, verdict in zip(checked, verdicts, strict=True):
@@ -106,44 +113,48 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         return verdicts
 
     def fail(self, claim: Claim, reason: object, *, retryable: bool = True, delay: Duration | None = None) -> str:
-        """End a failed attempt. Return the new state: pending if the task will be tried again, else failed.
+        """Record a failed attempt. Return the new state: `pending` if there will be another attempt, else `failed`.
 
-        `delay` is the wait in seconds before the next attempt, in place of the backoff.
+        `delay` is the number of seconds until the next attempt, and overrides the backoff.
         """
         return self._units.write(
             lambda unit: EndingRepository(unit).fail(claim, reason, retryable=retryable, delay=delay)
         )
 
     def release(self, claim: Claim, *, began: bool = True, delay: Duration | None = None) -> str:
-        """Give a task back. The attempt does not count. Return the new state, pending.
+        """Return a task to its queue without counting the attempt. Return the new state, normally `pending`.
 
-        A task with `max_attempts=1` must not run twice, and becomes failed, unless you say with `began=False` that its
-        work never began. With `delay`, the task is claimable only after so many seconds.
+        A task with `max_attempts=1` must not run twice, so it becomes `failed` unless you pass `began=False` to confirm
+        that it never started. With `delay`, the task becomes claimable after that many seconds.
         """
         return self._units.write(lambda unit: EndingRepository(unit).release(claim, began=began, delay=delay))
 
     def questions(self, to: str | None = None) -> list[Task]:
-        """List the open questions, all or those to one person, the oldest first.
+        """List the open questions, oldest first. With `to`, list only those addressed to that person.
 
-        The `queue` of each is the person's name, and its payload has `question` and `choices`.
+        A question's `queue` is the person's name, and its payload contains `question` and `choices`.
         """
         return self._units.read(lambda unit: QuestionRepository(unit).questions(to))
 
     def answer(self, task_id: str, answer: str, by: Actor = None, *, comment: str | None = None) -> None:
-        """Answer a question, so that the task which asked goes on. `by` is recorded as the question's `owner`.
+        """Answer a question, so that the task that asked it can continue.
 
-        `by` is by default the `principal` of the settings. Raises Unauthorized unless it is the person asked or an
-        operator, and also if it is the question's sender. Raises WrongState for an answer that is not among the choices
-        or comes too late, and NotFound. A `comment` of up to 4,000 characters is stored beside the answer.
+        `by` defaults to the `principal` setting, and is recorded as the question's `owner`. A `comment` of up to 4,000
+        characters is stored with the answer.
+
+        Raises Unauthorized if `by` is neither the person asked nor an operator, or is the question's sender. Raises
+        WrongState if the answer is not one of the choices or comes too late, and NotFound for an unknown id.
         """
         self._units.write(lambda unit: QuestionRepository(unit).answer(task_id, answer, by, comment))
 
     def emit(self, name: str, payload: Payload | None = None, *, to: str) -> Ack:
-        """Store an event from the `principal` of the settings, and wake the tasks of the queue `to` that wait for it.
+        """Store an event, and wake the tasks in the queue `to` that are waiting for it.
 
-        The event is kept for the retention, so a task that waits for it later gets it at once. The same event again
-        changes nothing, and returns `duplicate=True`. Raises PayloadCollision if this sender has emitted this name to
-        this queue with another payload, InvalidEnvelope, or Misconfigured if there is no principal.
+        The sender is the `principal` setting. The event is kept for the retention period, so a task that waits for it
+        later receives it immediately. Emitting the same event again changes nothing and returns `duplicate=True`.
+
+        Raises PayloadCollision if this sender has already emitted this name to this queue with a different payload,
+        InvalidEnvelope for an invalid argument, and Misconfigured if there is no principal.
         """
         event = event_message(name, payload, to, self.settings.principal, self.settings)
         return self._units.write(lambda unit: EventRepository(unit).emit(event), repeatable=True)
@@ -151,10 +162,12 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
-        `task_id` may also be the id of a message from your own principal or, with an `AuthContext`, from that one.
-        `by` and `why` are recorded. For a task that was retried, this cancels the latest retry. Its open calls and
-        questions are cancelled too. With `chain`, so is every open task below it, even if it has ended itself; the
-        result then says whether any task was cancelled.
+        `task_id` may also be the id of a message sent by your own principal or, if `by` is an `AuthContext`, by that
+        principal. `by` and `why` are recorded. If the task was retried, this cancels the latest retry. Its open calls
+        and questions are cancelled too.
+
+        With `chain`, all open descendants are also cancelled, even if the task itself has ended. The result is then
+        True if any task was cancelled.
         """
         if chain:
             return self._cancel_chain(task_id, by, why)
@@ -175,21 +188,23 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         from_start: bool = False,
         budget_usd: float | None = None,
     ) -> Retried:
-        """Do the work of a task again that has failed, was cancelled or has expired, in a new task.
+        """Retry a failed, cancelled or expired task as a new task.
 
-        The new task has the same payload, queue, priority and attempts, and keeps a delay that has not passed.
-        `expires_in` is the time until its deadline, in seconds: by default 7 days, or as long as the task had if that
-        is more. If it is already open, nothing is changed, and `duplicate` is true. Raises NotFound for an unknown id,
-        and WrongState if the task is done. An `AuthContext` must be that of an operator if the task has reached the
-        hop or chain limit, if somebody else has cancelled it, or if a call's only attempt may repeat.
+        The new task has the same payload, queue, priority and `max_attempts`, and keeps any delay that has not yet
+        passed. `expires_in` is the number of seconds until its deadline. It defaults to 7 days, or to the time that the
+        original task had if that is longer. If the task or its latest retry is still open, nothing is changed and
+        `duplicate` is true.
 
-        A task with steps goes on where it failed, unless `from_start` drops its steps and its checkpoint. A call or
-        question is retried only with its caller: by itself, it raises WrongState. The answer has the `warnings` that
-        `Queue.retry_warnings` gives beforehand.
+        A task with steps continues from where it failed. `from_start` discards its steps and its checkpoint instead.
+        The result includes the `warnings` that `Queue.retry_warnings` reports in advance.
 
-        `budget_usd` is a new budget for the whole request, including what it has cost so far; it is set even if the
-        task is open. An `AuthContext` must be that of an operator for it. A request that has spent its budget raises
-        WrongState.
+        `budget_usd` sets a new budget for the whole request, including what it has already cost. It applies even if the
+        task is open.
+
+        Raises NotFound for an unknown id. Raises WrongState if the task is done, if its request has spent its budget,
+        or if it is a call or question: retry its caller instead. If `by` is an `AuthContext`, only an operator may set
+        `budget_usd` or retry a task that reached the hop or chain limit, was cancelled by another principal, or may
+        repeat a call's only attempt.
         """
         options: dict[str, Any] = {"from_start": from_start, "budget_usd": budget_usd}
         return self._units.write(lambda unit: RetryRepository(unit).retry(task_id, by, why, expires_in, **options))
@@ -218,13 +233,14 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         limit: int = 100,
         after: Task | None = None,
     ) -> list[Task]:
-        """List up to 1,000 tasks, the newest first.
+        """List up to 1,000 tasks, newest first. For the next page, set `after` to the last task of this one.
 
-        `root` is the id of a task: then its whole chain is listed. `message_id` is a part of the sender's id, and
-        `title` a part of the title, in upper or lower case. `search` is a part of either. `since` and `until` are
-        times of receipt. For the next page, set `after` to the last task of this one.
-        The state `open` lists all tasks that have not ended, and `retrying` those that are pending after a failed
-        attempt. `function` is the name of a task function.
+        `state` also accepts `open`, for all tasks that have not ended, and `retrying`, for those that are pending after
+        a failed attempt. `function` is the name of a task function. `root` is a task id, and selects its whole chain.
+
+        `message_id` matches a substring of the sender's message id, and `title` a substring of the title, ignoring
+        case. `search` matches either. `since` and `until` filter by the time of receipt, and `ended_since` and
+        `ended_until` by the time at which the task ended.
         """
         wanted = task_filter(
             state=state,
@@ -244,7 +260,7 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         return self._list(wanted, newest=bool(newest), limit=checked_page(limit, after), after=after)
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Whether any task of these queues is open."""
+        """Return whether any task in these queues is open."""
         return self._units.read(lambda unit: LookupRepository(unit).has_open(queues), by_index=True)
 
     def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
