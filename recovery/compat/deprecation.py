@@ -41,7 +41,7 @@ def deprecated(remedy: str) -> Callable[[F], F]:
     return decorate
 
 
-def warn_of_settle(settle: bool | None) -> None:
+def warn_of_settle(settle: object) -> None:
     """Warn if a method that claims was given the argument `settle`, which no longer has any effect."""
     if settle is not None and not _has_warned.get():
         warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
