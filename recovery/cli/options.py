@@ -84,19 +84,21 @@ def database_only(url: str) -> str:
 
 Url = Annotated[str, _url(f"{DATABASE}.", database_only)]
 UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.", _database_or_service)]
-TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="What the names of the tables begin with.")]
+TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="The prefix of the table names.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
-By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, which is recorded.")]
-Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. A token has one already.")]
+By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, for the record.")]
+Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. Not needed with a token.")]
 Title = Annotated[str | None, typer.Option("--title", metavar="TEXT", help=OPTIONS["title"].description)]
-Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reason, which is recorded.")]
+Why = Annotated[str | None, typer.Option("--why", metavar="TEXT", help="The reason, for the record.")]
 Check = Annotated[bool, typer.Option("--check", hidden=True, help="Only check the options.")]
 Rate = Annotated[
-    str | None, typer.Option(metavar="N/UNIT", help="Limit the messages that it sends, such as 600/minute.")
+    str | None, typer.Option(metavar="N/UNIT", help="Limit the rate of incoming messages, such as 600/minute.")
 ]
 BudgetUsd = Annotated[
     float | None,
-    typer.Option(metavar="AMOUNT", help="How many US dollars each request may cost, with all tasks below it."),
+    typer.Option(
+        metavar="AMOUNT", help="The budget of each request in US dollars, including all its descendant tasks."
+    ),
 ]
 TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 
@@ -115,7 +117,7 @@ def checked_schema(schema: str | None) -> str | None:
     return schema
 
 
-SCHEMA_HELP: Final = f"The schema of the tables in PostgreSQL.  [default: {SCHEMA_VARIABLE}]"
+SCHEMA_HELP: Final = f"The PostgreSQL schema that contains the tables.  [default: {SCHEMA_VARIABLE}]"
 Schema = Annotated[str | None, typer.Option(metavar="NAME", help=SCHEMA_HELP, callback=checked_schema)]
 
 

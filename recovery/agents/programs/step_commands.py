@@ -24,11 +24,11 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 DESCRIPTIONS: Final = {
-    "call": "Send a task, wait for it, and print its result. Exits with 65 if it is not done.",
+    "call": "Send a task, wait for it, and print its result. Exits with 65 if the task does not succeed.",
     "ask": "Ask a person, wait, and print the answer. Exits with 65 if the question expires or is cancelled.",
-    "wait-for": "Wait for an event, and print its payload. Exits with 65 if none comes in time.",
-    "sleep": "Wait without holding a worker.",
-    "once": "Run a command, and store what it prints. A replay prints that instead of running it again.",
+    "wait-for": "Wait for an event, and print its payload. Exits with 65 if no event arrives in time.",
+    "sleep": "Wait without occupying a worker.",
+    "once": "Run a command, and store its output. A replay prints the stored output instead of running it again.",
 }
 EACH_BYTES_MAX: Final = 256 * 1024 * 1024
 BATCH_MAX: Final = 10_000
@@ -37,8 +37,8 @@ JSON_DEPTH_MAX: Final = 32
 LINE: Final = re.compile(rb"(?<![^\r\n])[^\S\r\n]*+\S[^\r\n]*")
 """One that is not blank."""
 REPLAYED: Final = (
-    "This is a step of a script under `recovery work`. After each wait the script runs again from the top, and the "
-    "steps that it has taken print their results at once."
+    "This command is a step in a script run by `recovery work`. After each wait, the script runs again "
+    "from the top, and completed steps print their stored results immediately."
 )
 OVERLAP: Final = (
     "Two steps ran at the same time. Take one at a time: not in the background, in one pipeline or inside `recovery "
@@ -61,28 +61,35 @@ def make_parser(verb: str) -> Parser:
     add = parser.add_argument
     if verb == "call":
         add("to", metavar="QUEUE", help="The queue for the task.")
-        add("text", metavar="TEXT", nargs="?", help='It becomes the payload {"prompt": TEXT}.')
-        add("--payload", metavar="JSON", help="Send this object instead.")
-        add("--each", metavar="FILE", help="Send a task for each line of JSON, all at once. - is standard input.")
+        add("text", metavar="TEXT", nargs="?", help='The prompt. It becomes the payload {"prompt": TEXT}.')
+        add("--payload", metavar="JSON", help="Send this JSON object instead of TEXT.")
+        add("--each", metavar="FILE", help="Send one task per line of JSON, in parallel. Use - for standard input.")
         add("--title", metavar="TEXT", help="One line that names the task in lists.")
-        add("--max-attempts", metavar="NUMBER", type=int, help="How often each task is tried. By default, 3.")
-        add("--priority", metavar="NUMBER", type=int, help="From 0 to 9. Higher ones come first.")
-        add("--delay", metavar="TIME", help="Start no earlier than after this time.")
+        add(
+            "--max-attempts", metavar="NUMBER", type=int, help="The maximum number of attempts per task. By default, 3."
+        )
+        add("--priority", metavar="NUMBER", type=int, help="From 0 to 9. Higher priorities run first.")
+        add("--delay", metavar="TIME", help="Delay the task by this long.")
     elif verb == "ask":
-        add("to", metavar="PERSON", help="Who may answer.")
-        add("question", metavar="QUESTION", help="What the person reads.")
+        add("to", metavar="PERSON", help="The person who may answer.")
+        add("question", metavar="QUESTION", help="The text of the question.")
         add("choices", metavar="CHOICE", nargs="*", default=[], help="The possible answers. By default, any text.")
     elif verb == "wait-for":
-        add("events", metavar="EVENT", nargs="+", help="With several, it prints the name and payload of the first.")
-        add("--sender", metavar="NAME", required=True, help="Whose event counts.")
+        add(
+            "events",
+            metavar="EVENT",
+            nargs="+",
+            help="The event's name. With several, print the name and payload of the first event.",
+        )
+        add("--sender", metavar="NAME", required=True, help="Accept events only from this sender.")
     elif verb == "sleep":
-        add("span", metavar="TIME", help="Seconds, or a time such as 5m, 2h or 1d.")
+        add("span", metavar="TIME", help="Seconds, or a duration such as 5m, 2h or 1d.")
     else:
         parser.usage = "recovery once [--name NAME] -- COMMAND [ARGUMENT ...]"
         add("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
-    add("--name", metavar="NAME", help="Find the step by this name, wherever it stands in the script.")
+    add("--name", metavar="NAME", help="Identify the step by this name instead of its position in the script.")
     if verb in ("call", "ask", "wait-for"):
-        add("--expires", metavar="TIME", help="Give up after a time such as 30m or 2d.")
+        add("--expires", metavar="TIME", help="Give up after this long, such as 30m or 2d.")
         add("--json", action="store_true", help="Print the task's id, state, result, reason and any comment as JSON.")
     return parser
 

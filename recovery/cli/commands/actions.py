@@ -41,20 +41,25 @@ from recovery.queue.selection import RETRY_BATCH, found, to_cancel, to_retry
 from recovery.storage.settings import is_service
 
 OneTask = Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)]
-Yes = Annotated[bool, typer.Option("--yes", help="Do not ask. Without a terminal, nobody is asked.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Only print how many there are.")]
-FromStart = Annotated[bool, typer.Option("--from-start", help="Take all steps again, and drop the checkpoint.")]
+Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. Implied when there is no terminal.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
+FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
 ExpiresIn = Annotated[
     str | None,
     typer.Option(
-        metavar="TIME", help="Seconds until it expires, or a time such as 30d.  [default: 7d, or as long as it had]"
+        metavar="TIME",
+        help="Time until the retry expires, in seconds or like 30d.  [default: 7d, or as long as the original had]",
     ),
 ]
 NewBudget = Annotated[
     float | None,
-    typer.Option(metavar="AMOUNT", help="A new budget in US dollars for the whole request, with what it has cost."),
+    typer.Option(
+        metavar="AMOUNT", help="A new budget in US dollars for the whole request, including what it has already spent."
+    ),
 ]
-Chain = Annotated[bool, typer.Option("--chain", help="Also cancel all open tasks below, even if it has ended itself.")]
+Chain = Annotated[
+    bool, typer.Option("--chain", help="Also cancel the task's open descendants, even if the task has ended.")
+]
 Lines = Iterator[str | RecoveryError]
 
 
@@ -73,10 +78,10 @@ def retry(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Run tasks again that did not succeed, the oldest first.
+    """Retry tasks that did not succeed, oldest first.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --state and the other filters
-    choose all tasks that fit: recovery retry --state failed --since 1h
+    TASK is a task id, its first 8 or more characters, or a message id. To retry all matching tasks instead, use --state
+    and the other filters: recovery retry --state failed --since 1h
     """
     if (task_id is None) == (wanted.state is None):
         raise typer.BadParameter("Name one task, or choose tasks with --state.")
@@ -129,8 +134,8 @@ def cancel(
 ) -> None:
     """Cancel open tasks, with their open calls and questions.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --queue and the other filters
-    choose all open tasks that fit: recovery cancel --queue code
+    TASK is a task id, its first 8 or more characters, or a message id. To cancel all matching open tasks instead, use
+    --queue or the other filters: recovery cancel --queue code
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
@@ -159,7 +164,9 @@ def replay(
     *,
     task_id: OneTask = None,
     every: Annotated[bool, typer.Option("--all", help="Deliver all dead replies again.")] = False,
-    recipient: Annotated[str | None, typer.Option("--to", metavar="NAME", help="Only replies to this name.")] = None,
+    recipient: Annotated[
+        str | None, typer.Option("--to", metavar="NAME", help="Only replies to this recipient.")
+    ] = None,
     by: By = None,
     why: Why = None,
     yes: Yes = False,
@@ -168,10 +175,10 @@ def replay(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Deliver replies and notices again that could not be delivered.
+    """Redeliver dead replies and notices (dead letters).
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --all or --to choose replies,
-    and the notices of open questions.
+    TASK is a task id, its first 8 or more characters, or a message id. To select replies and the notices of open
+    questions in bulk instead, use --all or --to.
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Name one task, or choose replies with --all or --to.")

@@ -36,14 +36,18 @@ Receivers = Annotated[
         metavar="URL",
         envvar="RECOVERY_RECEIVER_URL",
         show_envvar=True,
-        help="The receiver's database, or https:// webhook. Can be repeated as NAME=URL, for the replies to NAME.",
+        help="The receiver's database URL or https:// webhook. Repeat as NAME=URL to give each recipient its own "
+        "receiver.",
     ),
 ]
-ReceiverPrefix = Annotated[str, typer.Option(metavar="TEXT", help="--table-prefix of the receiver's database.")]
+ReceiverPrefix = Annotated[str, typer.Option(metavar="TEXT", help="The table prefix of the receiver's database.")]
 ReceiverSchema = Annotated[
-    str | None, typer.Option(metavar="NAME", help="--schema of the receiver's database.  [default: that of the queue]")
+    str | None,
+    typer.Option(metavar="NAME", help="The schema of the receiver's database.  [default: the queue's schema]"),
 ]
-Recipient = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Deliver only the replies to this name.")]
+Recipient = Annotated[
+    str | None, typer.Option("--as", metavar="NAME", help="Deliver only the replies to this recipient.")
+]
 ApplyName = Annotated[
     str | None,
     typer.Option(
@@ -60,17 +64,24 @@ SecretFiles = Annotated[
     ),
 ]
 Questions = Annotated[
-    bool, typer.Option("--questions", help="Also post each open question to the recipient of a webhook, with a link.")
+    bool,
+    typer.Option(
+        "--questions", help="Also post each open question to its recipient's webhook, with a link to answer it."
+    ),
 ]
 PageUrl = Annotated[
     str | None,
     typer.Option(
         metavar="URL",
-        help=f"Where people open the web page, for these links.  [default: the service in --url, else {PAGE_URL}]",
+        help="The address of the web page, used in links to questions.  [default: the service in --url, else "
+        f"{PAGE_URL}]",
     ),
 ]
 Drain = Annotated[
-    bool, typer.Option("--drain", help="End when no reply is left, with exit code 1 if one could not be delivered.")
+    bool,
+    typer.Option(
+        "--drain", help="Exit when no replies are left. The exit code is 1 if a reply could not be delivered."
+    ),
 ]
 
 
@@ -78,10 +89,11 @@ Drain = Annotated[
 class DeliverOptions(Options):
     """Deliver replies, and notices of questions, to receivers.
 
-    A database stores each reply once, even if it is delivered again after a lost answer. An https:// address gets it
-    as a Standard Webhook. Each receiver is served by a process of its own, so that a slow one holds up no other.
+    A receiving database stores each reply once, even if it is redelivered after a lost acknowledgement. An https://
+    address receives it as a Standard Webhook. Each receiver has its own process, so a slow receiver does not delay the
+    others.
 
-    Replies need the URL of the database. With that of the service, --questions delivers only questions.
+    Delivering replies requires a database URL. With a service URL, only --questions works.
     """
 
     to: Receivers

@@ -20,16 +20,16 @@ from recovery.storage.settings import is_service
 def emit(
     *,
     name: Annotated[str, typer.Argument(metavar="EVENT", hidden=True)],
-    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue whose tasks may wait for it.")],
+    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue whose tasks can wait for the event.")],
     principal: Sender = None,
-    payload: Annotated[str, typer.Option(metavar="JSON", help="The object that the waiting tasks get.")] = "{}",
+    payload: Annotated[str, typer.Option(metavar="JSON", help="The JSON object passed to the waiting tasks.")] = "{}",
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Emit the event EVENT, and wake the tasks that wait for it.
+    """Emit EVENT, and wake the tasks that are waiting for it.
 
-    The event is kept, so a task that waits for it later gets it at once. Emitting it again changes nothing.
+    The event is stored, so a task that waits for it later continues immediately. Emitting it again has no effect.
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")

@@ -22,10 +22,10 @@ from recovery.storage.settings import is_service
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class LimitOptions(Options):
-    """Limit QUEUE for all workers together.
+    """Limit the rate or concurrency of QUEUE, across all workers.
 
-    The options replace all earlier limits of the queue. Without any, this shows its limits; without QUEUE, those of all
-    queues. With a token, only an operator may change them.
+    The options replace all of the queue's current limits. Without options, show the queue's limits. Without QUEUE, show
+    the limits of all queues. With a token, only an operator can change limits.
     """
 
     name: Annotated[str | None, typer.Argument(metavar="QUEUE", hidden=True)] = None
@@ -33,7 +33,9 @@ class LimitOptions(Options):
         str | None, typer.Option(metavar="N/UNIT", help="How many tasks may start per second, minute, hour or day.")
     ] = None
     running: Annotated[int | None, typer.Option(metavar="NUMBER", help="How many tasks may run at a time.")] = None
-    fair: Annotated[bool, typer.Option("--fair", help="Let keys take turns.")] = False
+    fair: Annotated[
+        bool, typer.Option("--fair", help="Share the queue fairly among keys, so that they take turns.")
+    ] = False
     remove: Annotated[bool, typer.Option("--remove", help="Remove all limits of the queue.")] = False
     url: UrlOrService
     table_prefix: TablePrefix = ""

@@ -34,16 +34,18 @@ POLL_SECONDS: Final = 0.5
 def logs(
     *,
     task_id: TaskId,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new output until the task has ended.")] = False,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Keep printing new output until the task ends.")
+    ] = False,
     exact: Annotated[bool, typer.Option("--exact", help="Print this task's log, even if it was retried.")] = False,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Print the last output of a task, or of its latest retry. Its progress goes to standard error.
+    """Print the most recent output of a task, or of its latest retry. Progress goes to standard error.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. With --follow, the exit code is 1 if
-    the task was not done.
+    TASK is a task id, its first 8 or more characters, or a message id. With --follow, the exit code is 1 if the task
+    did not succeed.
     """
     with opened(Queue, url, table_prefix) as queue:
         story = explained(queue, task_id)

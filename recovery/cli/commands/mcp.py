@@ -20,14 +20,14 @@ START_SECONDS: Final = 6.0
 """How long to wait for the database at the start. Agents' programs give up after 10 seconds."""
 
 Principal = Annotated[
-    str | None, typer.Option("--as", metavar="NAME", help="The agent's name. A token has one already.")
+    str | None, typer.Option("--as", metavar="NAME", help="The agent's name. Not needed with a token.")
 ]
 Targets = Annotated[
     list[str] | None,
     typer.Option("--to", metavar="QUEUE", help="Let the agent send tasks to this queue. Can be repeated."),
 ]
 QueueName = Annotated[
-    str | None, typer.Option("--queue", metavar="NAME", help="Let the agent take tasks of this queue.")
+    str | None, typer.Option("--queue", metavar="NAME", help="Let the agent claim tasks from this queue.")
 ]
 
 
@@ -42,9 +42,9 @@ def mcp(
     ] = None,
     table_prefix: TablePrefix = "",
 ) -> None:
-    """Give an agent tools to send and take tasks, by the Model Context Protocol.
+    """Give an agent tools to send and claim tasks, over the Model Context Protocol (MCP).
 
-    Add it to an agent's program, for example: claude mcp add recovery -- recovery mcp --as me --to code
+    Register it with the agent, for example: claude mcp add recovery -- recovery mcp --as me --to code
     """
     started_by_worker = os.environ.get(MARK)
     if run is None and started_by_worker and principal is None:

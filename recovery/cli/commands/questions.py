@@ -21,13 +21,15 @@ from recovery.model.states import ASKED
 from recovery.model.suggestions import quoted, suggested
 from recovery.storage.settings import is_service
 
-Person = Annotated[str | None, typer.Option("--to", "--as", metavar="NAME", help="Only the questions to this person.")]
+Person = Annotated[
+    str | None, typer.Option("--to", "--as", metavar="NAME", help="Only questions addressed to this person.")
+]
 
 
 def questions(*, to: Person = None, url: UrlOrService, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
-    """List the questions that wait for an answer, the oldest first.
+    """List unanswered questions, oldest first.
 
-    The lines after a bar were written by whoever asks, perhaps an agent.
+    Lines that start with a vertical bar were written by the asker, which may be an agent.
     """
     with opened(Queue, url, table_prefix) as queue:
         tasks = queue.questions(to)
@@ -63,17 +65,17 @@ def answer(
     task_id: Annotated[str, typer.Argument(metavar="QUESTION", hidden=True)],
     text: Annotated[str, typer.Argument(metavar="ANSWER", hidden=True)],
     comment: Annotated[
-        str | None, typer.Option(metavar="TEXT", help="A remark beside the answer, which the task can read.")
+        str | None, typer.Option(metavar="TEXT", help="A comment on the answer, which the task can read.")
     ] = None,
     by: By = None,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Answer a question, so that the task which asked goes on.
+    """Answer a question, so that the task that asked it can continue.
 
-    QUESTION is its id from `recovery questions`. With a database, --as must name the person who was asked. With a
-    service, the token says who you are, and needs the right --answer.
+    QUESTION is an id from `recovery questions`. With a database URL, --as must name the person who was asked. With a
+    service URL, your token identifies you, and must have been created with --answer.
     """
     if MARK in os.environ:
         refuse("A program or an agent that works on a task may not answer questions. Leave this one to the person.")

@@ -45,7 +45,7 @@ from recovery.queue.selection import to_retry
 from recovery.queue.settling import warnings_of_result
 
 Result = Annotated[
-    str | None, typer.Option("--result", metavar="JSON", help="The result that the task has had, such as '\"paid\"'.")
+    str | None, typer.Option("--result", metavar="JSON", help="The result to record, such as '\"paid\"'.")
 ]
 
 
@@ -62,13 +62,13 @@ def resolve(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Settle tasks that did not succeed: give one its result, or close the case.
+    """Resolve tasks that did not succeed: record a result, or close them.
 
-    With --result, the task counts as done, and is not run again. If it is a call, its request goes on. Without it, the
-    task needs no attention any more, and a bulk retry leaves it alone.
+    With --result, the task counts as done and is not run again. If the task is a call, its request continues. Without
+    --result, the task is closed: it no longer needs attention, and bulk retries skip it.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. Instead, --state and the other filters
-    close all tasks that fit: recovery resolve --state failed --until 1d
+    TASK is a task id, its first 8 or more characters, or a message id. To close all matching tasks instead, use --state
+    and the other filters: recovery resolve --state failed --until 1d
     """
     if (task_id is None) == (wanted.state is None) or wanted.state not in (None, *TASK_BAD_ENDS, CANCELLED):
         raise typer.BadParameter("Name one task, or choose tasks with --state failed, expired, hop_limit or cancelled.")

@@ -37,17 +37,21 @@ Expression = Annotated[
 Zone = Annotated[str, typer.Option(metavar="NAME", help="The time zone of --cron, like Europe/Berlin.")]
 Sender = Annotated[str, typer.Option("--as", metavar="NAME", help="The sender's name.")]
 Target = Annotated[str, typer.Option(metavar="QUEUE", help="The queue for the tasks.")]
-Payload = Annotated[str | None, typer.Option(metavar="JSON", help="Send this object instead of a text.")]
-Missed = Annotated[str, typer.Option(metavar="once|skip", help="What to do after times at which nothing was running.")]
-Overlap = Annotated[bool, typer.Option("--overlap", help="Send even while the last task is open.")]
-Priority = Annotated[int, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher ones come first.")]
-Attempts = Annotated[int, typer.Option(metavar="NUMBER", help="How often each task is tried.")]
-ExpiresIn = Annotated[float, typer.Option(metavar="TIME", parser=age, help="When each task expires, like 12h.")]
-ReplyTo = Annotated[str | None, typer.Option(metavar="NAME", help="Who gets the replies.  [default: the sender]")]
-Replace = Annotated[bool, typer.Option("--replace", help="Change the schedule if it exists.")]
+Payload = Annotated[str | None, typer.Option(metavar="JSON", help="Send this JSON object instead of TEXT.")]
+Missed = Annotated[
+    str, typer.Option(metavar="once|skip", help="After downtime, run once for the missed times, or skip them.")
+]
+Overlap = Annotated[bool, typer.Option("--overlap", help="Send even if the previous task is still open.")]
+Priority = Annotated[int, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher priorities run first.")]
+Attempts = Annotated[int, typer.Option(metavar="NUMBER", help="The maximum number of attempts per task.")]
+ExpiresIn = Annotated[float, typer.Option(metavar="TIME", parser=age, help="Time until each task expires, like 12h.")]
+ReplyTo = Annotated[
+    str | None, typer.Option(metavar="NAME", help="The recipient of the replies.  [default: the sender]")
+]
+Replace = Annotated[bool, typer.Option("--replace", help="Replace the schedule if it exists.")]
 WEEK: Final[Any] = "7d"
 
-schedules = typer.Typer(help="Send a task at the times of a cron expression.", no_args_is_help=True)
+schedules = typer.Typer(help="Send tasks on a cron schedule.", no_args_is_help=True)
 
 
 @schedules.command("add", cls=OptionsCommand)
@@ -55,7 +59,8 @@ schedules = typer.Typer(help="Send a task at the times of a cron expression.", n
 class ScheduleOptions(Options):
     """Add the schedule NAME, which sends TEXT as a task.
 
-    TEXT becomes the payload {"prompt": TEXT}. Any worker of the database, or the service, sends the tasks.
+    TEXT becomes the payload {"prompt": TEXT}. The tasks are sent by any running worker of the database, or by the
+    service.
     """
 
     name: Name
@@ -186,7 +191,7 @@ def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tu
 
 @schedules.command(cls=DatabaseCommand)
 def pause(*, name: Name, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Stop NAME from sending tasks. Its open tasks go on."""
+    """Stop the schedule NAME from sending tasks. Its open tasks continue."""
     with opened(Queue, url, table_prefix) as queue:
         _require(queue.pause_schedule(name, by, why), name)
     print(f"paused  {name!r}  Go on with: {suggested('schedule unpause', name)}")
@@ -194,7 +199,7 @@ def pause(*, name: Name, by: By = None, why: Why = None, url: Url, table_prefix:
 
 @schedules.command(cls=DatabaseCommand)
 def unpause(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Let NAME send tasks again, from its next time on."""
+    """Resume the schedule NAME, starting at its next scheduled time."""
     with opened(Queue, url, table_prefix) as queue:
         _require(queue.unpause_schedule(name), name)
     print(f"unpaused  {name!r}")
@@ -202,7 +207,7 @@ def unpause(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
 
 @schedules.command(cls=DatabaseCommand)
 def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Delete the schedule NAME. Its tasks stay."""
+    """Delete the schedule NAME. Its tasks are kept."""
     with opened(Queue, url, table_prefix) as queue:
         _require(queue.remove_schedule(name), name)
     print(f"removed  {name!r}")

@@ -59,43 +59,58 @@ SecondArgument = Annotated[str | None, typer.Argument(metavar="FILE", hidden=Tru
 Text = Annotated[
     str | None, typer.Option("--text", metavar="TEXT", help="Send this text, even if a file has this name.")
 ]
-Payload = Annotated[str | None, typer.Option("--payload", metavar="JSON", help="Send this object instead of a text.")]
+Payload = Annotated[
+    str | None, typer.Option("--payload", metavar="JSON", help="Send this JSON object instead of TEXT.")
+]
 File = Annotated[str | None, typer.Option("--file", metavar="FILE", help="Send the messages in this file.")]
 Attachments = Annotated[
     list[str] | None, typer.Option("--attach", metavar="FILE", help="Append this file to the text. Can be repeated.")
 ]
 MessageId = Annotated[
-    str | None, typer.Option("--id", metavar="NAME", help="The id of TEXT: sent again, it creates no second task.")
+    str | None,
+    typer.Option(
+        "--id",
+        metavar="NAME",
+        help="The message id of TEXT (an idempotency key). Sending it again creates no second task.",
+    ),
 ]
 Continued = Annotated[
     str | None,
-    typer.Option("--continue", metavar="TASK", help="Send TEXT to the conversation in which an agent did this task."),
+    typer.Option("--continue", metavar="TASK", help="Send TEXT as a follow-up in the agent conversation of this task."),
 ]
 Key = Annotated[str | None, typer.Option("--key", metavar="KEY", help=OPTIONS["key"].description)]
 IfOpen = Annotated[str | None, typer.Option("--if-open", metavar="MODE", help=OPTIONS["if_open"].description)]
-Attempts = Annotated[int | None, typer.Option(metavar="NUMBER", help="How often each task is tried.  [default: 3]")]
+Attempts = Annotated[
+    int | None, typer.Option(metavar="NUMBER", help="The maximum number of attempts per task.  [default: 3]")
+]
 Priority = Annotated[
-    int | None, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher ones come first.  [default: 0]")
+    int | None, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher priorities run first.  [default: 0]")
 ]
 Delay = Annotated[
     float | None,
-    typer.Option(metavar="TIME", parser=seconds_or_age, help="Run it after so many seconds, or a time like 10m."),
+    typer.Option(
+        metavar="TIME", parser=seconds_or_age, help="Delay the task by this many seconds, or by a duration like 10m."
+    ),
 ]
 RunAt = Annotated[
     str | None,
     typer.Option(
-        metavar="DATE", help="Instead, run it at a time like 2030-01-05T08:00Z, or in seconds since the epoch."
+        metavar="DATE", help="Instead of --delay, run the task at this time: 2030-01-05T08:00Z, or Unix time."
     ),
 ]
 ExpiresIn = Annotated[
     float | None,
     typer.Option(
-        metavar="TIME", parser=seconds_or_age, help="It expires this long after it can run, like 12h.  [default: 7d]"
+        metavar="TIME",
+        parser=seconds_or_age,
+        help="Expire the task this long after its start time, like 12h.  [default: 7d]",
     ),
 ]
-Deadline = Annotated[str | None, typer.Option(metavar="DATE", help="Instead, it expires at this time.")]
-ReplyTo = Annotated[str | None, typer.Option(metavar="NAME", help="Who gets the reply.  [default: the sender]")]
-NoReply = Annotated[bool, typer.Option("--no-reply", help="Make no reply. --wait still prints the result.")]
+Deadline = Annotated[
+    str | None, typer.Option(metavar="DATE", help="Instead of --expires-in, expire the task at this time.")
+]
+ReplyTo = Annotated[str | None, typer.Option(metavar="NAME", help="The recipient of the reply.  [default: the sender]")]
+NoReply = Annotated[bool, typer.Option("--no-reply", help="Do not create a reply. --wait still prints the result.")]
 Traceparent = Annotated[str | None, typer.Option(metavar="SPAN", help=OPTIONS["traceparent"].description)]
 
 
@@ -130,15 +145,17 @@ def send(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Send TEXT as a task, or the messages in FILE. The FILE - is standard input, which is also the default.
+    """Send TEXT as a task, or send the messages in FILE. With no arguments, or when FILE is -, read standard input.
 
-    TEXT becomes the payload {"prompt": TEXT}. A FILE after it is appended to it, as with --attach.
+    TEXT becomes the payload {"prompt": TEXT}. If you give both, FILE is appended to TEXT, as with --attach.
 
-    A FILE by itself has JSON Lines, indented objects or a JSON list. A message looks like {"message_id": "m-1",
-    "payload": {"n": 1}}. It may also have queue (or to), priority, delay, run_at, expires_in, deadline, max_attempts,
-    key, if_open, budget_usd, title, reply_to, traceparent and hops; what it leaves out comes from the options. The
-    first one that is refused ends the command, and those before it are stored. You can send the whole file again: a
-    message with a message_id is not stored twice.
+    On its own, FILE contains messages as JSON Lines, indented objects or a JSON list. A message looks like
+    {"message_id": "m-1", "payload": {"n": 1}}. It can also have queue (or to), priority, delay, run_at, expires_in,
+    deadline, max_attempts, key, if_open, budget_usd, title, reply_to, traceparent and hops. The options supply defaults
+    for these fields.
+
+    The command stops at the first message that is refused. The messages before it are stored. You can send the whole
+    file again: a message with a message_id is not stored twice.
     """
     if principal is None and not is_service(url):
         raise typer.BadParameter("Name the sender with --as.")

@@ -35,7 +35,7 @@ QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
 
 def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
-    """Show what waits, what runs, who works, and what needs attention."""
+    """Show waiting and running tasks, workers, and what needs attention."""
     with opened(Queue, url, table_prefix) as queue:
         if as_json:
             print(json.dumps(facts(queue, totals=totals is not False)))
@@ -46,12 +46,12 @@ def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", a
 def watch(
     *,
     every: Annotated[
-        float, typer.Option("--every", min=0.1, max=86_400, metavar="SECONDS", help="How often to look.")
+        float, typer.Option("--every", min=0.1, max=86_400, metavar="SECONDS", help="The refresh interval.")
     ] = 2.0,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
-    """Show the same as `status`, again and again. End it with Ctrl-C."""
+    """Show the output of `status`, and keep it up to date. Press Ctrl-C to exit."""
     clear = "\x1b[H\x1b[2J" if sys.stdout.isatty() else ""
     with opened(Queue, url, table_prefix) as queue:
         try:
@@ -126,7 +126,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
 
 
 def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Let no task of QUEUE be claimed. Running tasks go on."""
+    """Stop workers from claiming tasks from QUEUE. Running tasks continue."""
     with opened(Queue, url, table_prefix) as queue:
         queue.pause(name, by, why)
         if not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
@@ -135,7 +135,7 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
 
 
 def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Let tasks of QUEUE be claimed again."""
+    """Let workers claim tasks from QUEUE again."""
     with opened(Queue, url, table_prefix) as queue:
         was_paused, workers = queue.unpause(name, by), [worker for worker in queue.workers() if worker.is_alive]
     print(f"unpaused  {name!r}" if was_paused else f"{name!r} was not paused.")

@@ -50,9 +50,10 @@ def list_tasks(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """List tasks, the newest first.
+    """List tasks, newest first.
 
-    A task that was retried is left out, unless you ask about a period: with --until, or with --since and no --state.
+    Tasks that have been retried are hidden. They are included if you ask for a period: with --until, or with --since
+    and no --state.
     """
     with opened(Queue, url, table_prefix) as queue:
         last = explained(queue, after).task if after else None
@@ -107,15 +108,14 @@ def print_tasks(tasks: list[Task], requests: dict[str, str], *, by_end: bool) ->
 def show(
     *,
     task_id: TaskId,
-    chain: Annotated[bool, typer.Option("--chain", help="Draw all tasks that belong to the same request.")] = False,
+    chain: Annotated[bool, typer.Option("--chain", help="Show all tasks of the same request as a tree.")] = False,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Tell what has happened to a task, and what happens next.
+    """Show what happened to a task, and what happens next.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. --json also shows the payload and the
-    result.
+    TASK is a task id, its first 8 or more characters, or a message id. --json also shows the payload and the result.
     """
     with opened(Queue, url, table_prefix) as queue:
         explanation = explained(queue, task_id)

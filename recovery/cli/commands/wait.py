@@ -27,7 +27,7 @@ from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
 """When to say what a task still waits for."""
-Timeout = Annotated[float, typer.Option(min=0, metavar="SECONDS", help="Give up waiting after this time.")]
+Timeout = Annotated[float, typer.Option(min=0, metavar="SECONDS", help="Stop waiting after this many seconds.")]
 
 
 def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
@@ -80,17 +80,17 @@ def wait(
     task_id: Annotated[str | None, typer.Argument(metavar="TASK", hidden=True)] = None,
     queue_name: Annotated[
         str | None,
-        typer.Option("--queue", metavar="NAME", help="Wait until this queue has a task that can be claimed."),
+        typer.Option("--queue", metavar="NAME", help="Instead, wait until this queue has a claimable task."),
     ] = None,
     timeout: Timeout = WEEK_SECONDS,
     url: UrlOrService,
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Wait until a task has ended, and print its result.
+    """Wait until a task ends, and print its result.
 
-    TASK is the id of a task, its first 8 or more characters, or its message id. It exits with 1 if the task was not
-    done, or has not ended in time.
+    TASK is a task id, its first 8 or more characters, or a message id. The exit code is 1 if the task did not succeed,
+    or did not end in time.
     """
     if (task_id is None) == (queue_name is None):
         raise typer.BadParameter("Name a task, or a queue with --queue.")

@@ -47,7 +47,7 @@ HandlerName = Annotated[
     typer.Option(
         "--handler",
         metavar="MODULE:FUNCTION",
-        help="The function that gets the payload and returns the result. The module may be in the current folder.",
+        help="The function that takes the payload and returns the result. The module can be in the current folder.",
     ),
 ]
 AppName = Annotated[
@@ -60,11 +60,12 @@ SlotCount = Annotated[
         min=1,
         max=SLOTS_MAX,
         metavar="NUMBER",
-        help="How many tasks each process runs at once; with an App, of each queue.",
+        help="How many tasks each process runs at once. With an App, this applies per queue.",
     ),
 ]
 PauseAfter = Annotated[
-    int, typer.Option(min=0, metavar="NUMBER", help="Pause a queue after so many failures in a row. 0: never.")
+    int,
+    typer.Option(min=0, metavar="NUMBER", help="Pause a queue after this many consecutive failures. 0 means never."),
 ]
 Reload = Annotated[bool, typer.Option("--reload", help="Restart when your code changes.")]
 AgentName = Annotated[
@@ -72,7 +73,8 @@ AgentName = Annotated[
     typer.Option(
         "--agent",
         metavar="NAME",
-        help="Start claude, codex, codex-server or grok for each task. acp: the ACP agent after --.",
+        help="Run an agent for each task: claude, codex, codex-server or grok. Use acp for an ACP agent given after "
+        "--.",
     ),
 ]
 AllowedKinds = Annotated[
@@ -80,23 +82,33 @@ AllowedKinds = Annotated[
     typer.Option(
         "--allow",
         metavar="KINDS",
-        help=f"What an ACP agent gets permission for: {', '.join(KINDS)}. With codex-server: edit, execute.",
+        help=f"The kinds of tool that an ACP agent may use: {', '.join(KINDS)}. With codex-server: edit, execute.",
     ),
 ]
 Mode = Annotated[str | None, typer.Option("--mode", metavar="NAME", help="The session mode of an ACP agent.")]
 Instructions = Annotated[
-    Path | None, typer.Option("--instructions", metavar="FILE", help="What to tell the agent before each task.")
+    Path | None,
+    typer.Option(
+        "--instructions", metavar="FILE", help="A file of instructions that the agent receives before each task."
+    ),
 ]
 Folder = Annotated[
-    str | None, typer.Option("--folder", metavar="FOLDER", help="Where the agent works, on one task at a time.")
+    str | None,
+    typer.Option("--folder", metavar="FOLDER", help="The agent's working folder. It runs one task at a time there."),
 ]
 Repository = Annotated[
     str | None,
-    typer.Option("--worktree", metavar="FOLDER", help="Give each task a worktree and a branch of this git repository."),
+    typer.Option(
+        "--worktree", metavar="FOLDER", help="Give each task its own worktree and branch in this git repository."
+    ),
 ]
 Principal = Annotated[
     str | None,
-    typer.Option("--as", metavar="NAME", help="The name in which the worker sends: for Finish(then=), steps and cron."),
+    typer.Option(
+        "--as",
+        metavar="NAME",
+        help="The sender name for tasks that the worker sends: with Finish(then=), steps and cron.",
+    ),
 ]
 Targets = Annotated[
     list[str] | None,
@@ -104,7 +116,9 @@ Targets = Annotated[
 ]
 People = Annotated[
     list[str] | None,
-    typer.Option("--ask", metavar="PERSON", help="Let the agent ask this person, and wait. Can be repeated."),
+    typer.Option(
+        "--ask", metavar="PERSON", help="Let the agent ask this person and wait for the answer. Can be repeated."
+    ),
 ]
 Then = Annotated[
     list[str] | None,
@@ -116,57 +130,62 @@ Then = Annotated[
 ]
 Approver = Annotated[
     str | None,
-    typer.Option("--approval", metavar="PERSON", help="Run a task only after this person has said yes to its payload."),
+    typer.Option("--approval", metavar="PERSON", help="Run a task only after this person approves its payload."),
 ]
 ApprovalValid = Annotated[
     float | None,
-    typer.Option(metavar="TIME", parser=age, help="For how long a yes counts, like 1h.  [default: until the deadline]"),
+    typer.Option(
+        metavar="TIME", parser=age, help="How long an approval is valid, like 1h.  [default: until the deadline]"
+    ),
 ]
 QueueNames = Annotated[
     list[str] | None,
-    typer.Option("--queue", metavar="NAME", help="Claim tasks of this queue. Can be repeated.  [default: default]"),
+    typer.Option("--queue", metavar="NAME", help="Claim tasks from this queue. Can be repeated.  [default: default]"),
 ]
 Owner = Annotated[
-    str | None, typer.Option(metavar="NAME", help="The worker's name.  [default: host name and process number]")
+    str | None, typer.Option(metavar="NAME", help="The worker's name.  [default: host name and process id]")
 ]
-Concurrency = Annotated[int, typer.Option(min=1, max=1_000, metavar="NUMBER", help="How many processes work at once.")]
-Timeout = Annotated[float | None, typer.Option(min=0.001, metavar="SECONDS", help="How long an attempt may take.")]
+Concurrency = Annotated[int, typer.Option(min=1, max=1_000, metavar="NUMBER", help="The number of worker processes.")]
+Timeout = Annotated[float | None, typer.Option(min=0.001, metavar="SECONDS", help="The time limit for each attempt.")]
 Grace = Annotated[
-    float, typer.Option(min=0, metavar="SECONDS", help="How long a handler may go on after Ctrl-C or SIGTERM.")
+    float, typer.Option(min=0, metavar="SECONDS", help="How long a handler may keep running after Ctrl-C or SIGTERM.")
 ]
 LeaseSeconds = Annotated[
     float | None,
     typer.Option(
         metavar="SECONDS",
-        help=f"After a crash, another worker can claim the task this much later.  [default: {LEASE_SECONDS:g}, or "
-        "that of the service]",
+        help=f"How long a claim lasts without renewal. After a crash, another worker can claim the task once "
+        f"the lease expires.  [default: {LEASE_SECONDS:g}, or the service's setting]",
     ),
 ]
 Drain = Annotated[
-    bool, typer.Option("--drain", help="End when there is nothing left to do, with exit code 1 if a task failed.")
+    bool, typer.Option("--drain", help="Exit when no tasks are left. The exit code is 1 if a task failed.")
 ]
-Once = Annotated[bool, typer.Option("--once", help="Handle one at most, then end.")]
+Once = Annotated[bool, typer.Option("--once", help="Process at most one item, then exit.")]
 MetricsAddress = Annotated[
     str | None,
     typer.Option("--metrics", metavar="PORT", help="Serve Prometheus metrics at 127.0.0.1:PORT/metrics, and /healthz."),
 ]
-MaxTasks = Annotated[int | None, typer.Option(min=1, metavar="NUMBER", help="Replace a process after so many tasks.")]
+MaxTasks = Annotated[
+    int | None, typer.Option(min=1, metavar="NUMBER", help="Replace each process after this many tasks.")
+]
 LogFormat = Annotated[
-    str, typer.Option(metavar="FORMAT", help="text, or json: write each log record to standard error as one line.")
+    str, typer.Option(metavar="FORMAT", help="text or json. With json, each log record is one line on standard error.")
 ]
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class WorkOptions(Options):
-    """Claim tasks, and call a handler or a program for each.
+    """Claim tasks, and run a handler, a program or an agent for each.
 
-    A program stands after two dashes: recovery work -- ./check --strict
+    Put a program after two dashes: recovery work -- ./check --strict
 
-    It gets the payload as JSON on standard input. What it writes to standard output is the result. Exit code 0
-    means done, 65 failed for good, any other failed.
+    The program receives the payload as JSON on standard input, and its standard output is the result. Exit code 0 means
+    success, and 65 means permanent failure. Any other code fails only the attempt.
 
-    After Ctrl-C or SIGTERM, no task is claimed any more. A handler that runs may go on for --grace seconds. Then it is
-    interrupted, and another worker can claim its task at once. What handlers print goes to standard error.
+    After Ctrl-C or SIGTERM, the worker stops claiming tasks. A running handler has --grace seconds to finish. It is
+    then interrupted, and another worker can claim its task immediately. Anything that handlers print goes to standard
+    error.
     """
 
     program: Program = None

@@ -23,7 +23,7 @@ def criterion_help(name: str) -> str:
     examples = "30m, 2h, 1d, 2026-01-31" if spec.rule is TIME else ", ".join(spec.rule.schema.get("enum", ()))
     text = f"{spec.description.removesuffix('.')}: {examples}." if examples else spec.description
     if name in ("since", "until"):
-        text += " With --state failed, expired or hop_limit: ended, not received."
+        text += " With --state failed, expired or hop_limit, this filters by end time instead."
     return text
 
 

@@ -17,10 +17,12 @@ def _limit(text: str, default: int) -> Any:
 
 
 ChainTasksMax = Annotated[
-    int | None, _limit("How many tasks a request may have, and how many steps a task.", Settings().chain_tasks_max)
+    int | None, _limit("The maximum number of tasks per request, and of steps per task.", Settings().chain_tasks_max)
 ]
-MaxHops = Annotated[int | None, _limit("How deep tasks may send or call further tasks.", Settings().max_hops)]
-AttemptsMax = Annotated[int | None, _limit("How many attempts a message may ask for.", Settings().attempts_max)]
+MaxHops = Annotated[
+    int | None, _limit("The maximum depth of tasks that send or call other tasks.", Settings().max_hops)
+]
+AttemptsMax = Annotated[int | None, _limit("The highest max_attempts that a message may set.", Settings().attempts_max)]
 
 
 def _retention_seconds(text: str) -> float:
@@ -36,7 +38,7 @@ Retention = Annotated[
         "--retention",
         metavar="TIME",
         parser=_retention_seconds,
-        help="Delete tasks this long after their end. Give each worker and service the same time.  [default: 30d]",
+        help="Delete tasks this long after they end. Use the same value for every worker and service.  [default: 30d]",
     ),
 ]
 

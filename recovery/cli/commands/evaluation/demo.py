@@ -27,21 +27,23 @@ def demo(
     url: Annotated[
         str | None,
         typer.Option(
-            metavar="URL", help="Use this database instead of a temporary file. The tables are dropped at the end."
+            metavar="URL",
+            help="Use this database instead of a temporary file. The demo's tables are dropped at the end.",
         ),
     ] = None,
     receiver_url: Annotated[
         str | None, typer.Option(metavar="URL", help="Store the receipt in another database.")
     ] = None,
     prepare: Annotated[
-        bool, typer.Option("--prepare", help="Only create tables (demo_...) for a role that may not create its own.")
+        bool,
+        typer.Option("--prepare", help="Only create the tables (demo_...), for a role that cannot create its own."),
     ] = False,
     team: Annotated[bool, typer.Option("--team", help="Show a team of scripted agents on the page instead.")] = False,
     port: Annotated[
         int | None, typer.Option(min=1, max=65535, metavar="NUMBER", help="The port for --team.  [default: a free one]")
     ] = None,
 ) -> None:
-    """Watch a message survive everything that can go wrong."""
+    """Watch a message survive a series of failures."""
     if (team and receiver_url) or (port and not team):
         raise typer.BadParameter("--port needs --team, and --team has no --receiver-url.")
     if prepare:

@@ -16,16 +16,22 @@ MINUTES_MAX: Final = 24 * 60
 OwnUrl = Annotated[
     str | None,
     typer.Option(
-        "--url", metavar="URL", help="Your database. Only new tables in it, or a new file beside it, are used."
+        "--url", metavar="URL", help="Test on this database. Only new tables in it, or a new file next to it, are used."
     ),
 ]
-Embedded = Annotated[bool, typer.Option("--embedded", help="Start a PostgreSQL server, and crash it now and then.")]
-Image = Annotated[str | None, typer.Option("--container", metavar="IMAGE", help="The same in a Docker container.")]
-FullDisk = Annotated[
-    bool, typer.Option("--full-disk", help="Put SQLite on a small disk, and fill it now and then. Needs root.")
+Embedded = Annotated[
+    bool, typer.Option("--embedded", help="Start a PostgreSQL server, and crash it from time to time.")
 ]
-Minutes = Annotated[float, typer.Option(metavar="NUMBER", help="How long the faults last.")]
-Seed = Annotated[int | None, typer.Option(metavar="NUMBER", help="The same seed plans the same faults.")]
+Image = Annotated[
+    str | None, typer.Option("--container", metavar="IMAGE", help="Like --embedded, but in a Docker container.")
+]
+FullDisk = Annotated[
+    bool, typer.Option("--full-disk", help="Put SQLite on a small disk, and fill it from time to time. Requires root.")
+]
+Minutes = Annotated[float, typer.Option(metavar="NUMBER", help="How long to inject faults.")]
+Seed = Annotated[
+    int | None, typer.Option(metavar="NUMBER", help="The random seed. The same seed plans the same faults.")
+]
 Out = Annotated[Path | None, typer.Option(metavar="FOLDER", help="Keep the report, a timeline and the histories.")]
 
 
@@ -40,10 +46,11 @@ def torture(
     out: Out = None,
     as_json: AsJson = False,
 ) -> None:
-    """Check the guarantees under crashes.
+    """Check that the guarantees hold under crashes.
 
-    Real processes use a throw-away queue, by default a temporary SQLite file, and are killed, frozen and cut off. Then
-    what they were told is compared with the tables. The exit code is 1 if a guarantee was broken.
+    Real processes use a throwaway queue, by default a temporary SQLite file, while they are killed, frozen and
+    disconnected. The responses they received are then compared with the tables. The exit code is 1 if a guarantee was
+    violated.
     """
     if (url is not None) + embedded + (image is not None) > 1:
         raise typer.BadParameter("Choose only one of --url, --embedded and --container.")

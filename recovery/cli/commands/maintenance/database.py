@@ -34,7 +34,7 @@ def migrate(
     *,
     sql: Annotated[bool, typer.Option("--sql", help="Print the SQL statements and change nothing.")] = False,
     from_revision: Annotated[
-        str | None, typer.Option("--from", metavar="REVISION", help="With --sql: upgrade tables of this revision.")
+        str | None, typer.Option("--from", metavar="REVISION", help="With --sql: the revision to upgrade from.")
     ] = None,
     url: Url,
     table_prefix: TablePrefix = "",
@@ -54,7 +54,8 @@ def migrate(
 def purge(
     *,
     days: Annotated[
-        float, typer.Option("--days", min=3, metavar="NUMBER", help="Delete what ended so long ago.")
+        float,
+        typer.Option("--days", min=3, metavar="NUMBER", help="Delete tasks that ended more than this many days ago."),
     ] = RETENTION_SECONDS / DAY_SECONDS,
     url: Url,
     table_prefix: TablePrefix = "",
@@ -62,8 +63,8 @@ def purge(
 ) -> None:
     """Delete old tasks, with their messages and replies.
 
-    `recovery work` does this every minute, by its --retention. It works half of the time until it has caught up,
-    and then leaves the database to others most of the time.
+    `recovery work` does this every minute, according to its --retention. To leave the database available to others,
+    purging pauses half of the time while it has a backlog, and most of the time once it has caught up.
     """
     with opened(Queue, url, table_prefix, retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
         deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))
@@ -71,15 +72,16 @@ def purge(
 
 
 def backup(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Write a copy of a SQLite database to FILE, while others use it. It may be of any release."""
+    """Copy a SQLite database to FILE while it is in use. This works with a database of any release."""
     maintenance.backup_any_release(url, file, table_prefix)
     print(f"{shown(url)} was copied to {printable(str(file))}.")
 
 
 def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Replace a SQLite database by the copy in FILE.
+    """Replace a SQLite database with the backup in FILE.
 
-    Stop everything that uses the database first. What was running when the copy was made can be claimed again.
+    First stop everything that uses the database. Tasks that were running at the time of the backup become claimable
+    again.
     """
     recovery.restore(url, file, table_prefix=table_prefix, report=_progress)
     print(f"{shown(url)} is as it was in {printable(str(file))}.")
@@ -88,9 +90,10 @@ def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
 
 
 def restored(*, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Run this after you have restored a copy of a PostgreSQL database, and before any worker starts.
+    """Run this after you restore a PostgreSQL database from a backup, before any worker starts.
 
-    What was running when the copy was made can be claimed again, and workers from before can store nothing.
+    Tasks that were running at the time of the backup become claimable again. Workers can no longer store anything with
+    a claim from before the restore.
     """
     with opened(Queue, url, table_prefix) as queue:
         queue.restored()

@@ -22,11 +22,19 @@ from recovery.model.suggestions import suggested
 from recovery.operations.doctor import Finding
 
 AppName = Annotated[
-    str | None, typer.Option("--app", metavar="MODULE:NAME", help="Replay the open requests against this App instead.")
+    str | None,
+    typer.Option(
+        "--app",
+        metavar="MODULE:NAME",
+        help="Instead of checking the database, replay the open requests against this App.",
+    ),
 ]
-HandlerName = Annotated[str | None, typer.Option("--handler", metavar="MODULE:FUNCTION", help="Or against a handler.")]
+HandlerName = Annotated[
+    str | None, typer.Option("--handler", metavar="MODULE:FUNCTION", help="Like --app, but for a handler.")
+]
 Queues = Annotated[
-    list[str] | None, typer.Option("--queue", metavar="NAME", help="The queue of that code. Can be repeated.")
+    list[str] | None,
+    typer.Option("--queue", metavar="NAME", help="The queue that the App or handler serves. Can be repeated."),
 ]
 
 
@@ -39,12 +47,13 @@ def doctor(
     table_prefix: TablePrefix = "",
     as_json: AsJson = False,
 ) -> None:
-    """Find what is wrong with the database, and how to repair it.
+    """Diagnose problems with the database, and suggest how to fix them.
 
-    Before a deploy, --app or --handler lists the open requests that would fail or differ with that code. It takes no
-    step and stores nothing, but the code between stored steps runs, as in every replay.
+    Before a deploy, use --app or --handler to list the open requests that would fail or behave differently with the new
+    code. The check takes no new steps and stores nothing, but it does run the code between stored steps, like any
+    replay.
 
-    It exits with 0 if nothing is wrong, with 1 after warnings, and with 2 after errors.
+    The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors.
     """
     if (app and handler) or (queues and not (app or handler)):
         raise typer.BadParameter("Name the code with either --app or --handler. --queue needs one of them.")

@@ -36,18 +36,20 @@ GRACE_SECONDS: Final = 10.0
 KEEP_ALIVE_SECONDS: Final = 620
 """Longer than load balancers keep an idle connection (1 to 10 minutes), or they answer 502 now and then."""
 
-Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Where to listen.")]
+Host = Annotated[str, typer.Option(metavar="ADDRESS", help="The address to listen on.")]
 AllowHost = Annotated[
     list[str] | None,
-    typer.Option(metavar="NAME", help="A name under which browsers and programs reach this. Can be repeated."),
+    typer.Option(
+        metavar="NAME", help="A host name that browsers and programs use to reach the service. Can be repeated."
+    ),
 ]
-Port = Annotated[int, typer.Option(min=1, max=65535, metavar="NUMBER", help="Where to listen.")]
+Port = Annotated[int, typer.Option(min=1, max=65535, metavar="NUMBER", help="The port to listen on.")]
 LeaseSeconds = Annotated[float, typer.Option(metavar="SECONDS", help="How long a claim lasts without renewal.")]
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class ServeOptions(Options):
-    """Serve the queue to programs that have a token instead of the database's password."""
+    """Run the HTTP API and the web page. Clients use a token instead of the database password."""
 
     host: Host = HOST
     port: Port = PORT

@@ -25,16 +25,23 @@ def create(
     name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)],
     send: Names = None,
     work: Names = None,
-    operate: Annotated[bool, typer.Option("--operate", help="Let it see and change the tasks of others.")] = False,
-    answer: Annotated[bool, typer.Option("--answer", help="Let it answer questions. Not with --work.")] = False,
-    expires: Annotated[str | None, typer.Option("--expires", metavar="TIME", help="Such as 12h or 30d.")] = None,
+    operate: Annotated[
+        bool, typer.Option("--operate", help="Allow viewing and changing the tasks of all senders.")
+    ] = False,
+    answer: Annotated[
+        bool, typer.Option("--answer", help="Allow answering questions. Cannot be combined with --work.")
+    ] = False,
+    expires: Annotated[
+        str | None, typer.Option("--expires", metavar="TIME", help="Time until the token expires, like 12h or 30d.")
+    ] = None,
     rate: Rate = None,
     url: Url,
     table_prefix: TablePrefix = "",
 ) -> None:
-    """Print a new token for NAME: it can --send tasks to queues, and --work on the tasks of queues.
+    """Create a token for NAME, and print it.
 
-    The token is printed once, and only its hash is stored.
+    --send allows sending tasks to a queue, and --work allows claiming tasks from a queue. The token is printed only
+    once. Only its hash is stored.
     """
     if not (send or work or operate or answer):
         raise typer.BadParameter("Say what the token allows: --send QUEUE, --work QUEUE, --answer or --operate.")
@@ -45,7 +52,7 @@ def create(
 
 @tokens.command("list", cls=SchemaCommand)
 def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
-    """List who has tokens, and what they allow."""
+    """List the tokens, with their names and permissions."""
     with opened(Queue, url, table_prefix) as queue:
         accesses = queue.tokens()
     if as_json:
@@ -59,7 +66,7 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
 def revoke(
     *, name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)], url: Url, table_prefix: TablePrefix = ""
 ) -> None:
-    """Make all tokens of NAME invalid, within a second. NAME can also be one TOKEN of the list."""
+    """Revoke all tokens of NAME within a second. To revoke just one, give its TOKEN from `recovery token list`."""
     with opened(Queue, url, table_prefix) as queue:
         count = queue.revoke_tokens(name)
     print(f"{count} {'token' if count == 1 else 'tokens'} revoked.")

@@ -30,14 +30,14 @@ def up(
     table_prefix: TablePrefix = "",
     schema: Schema = None,
 ) -> None:
-    """Create the database, serve it, and run workers beside it.
+    """Set up the database, then run the service and workers.
 
     A TOML file describes a whole team: recovery up team.toml
 
-    Each table [NAME] is a worker, whose keys are the options of `recovery work`. Likewise, there are [schedule.NAME],
-    [webhook.NAME], [deliver.NAME], [limit.QUEUE] and [serve].
+    Each [NAME] table defines a worker, and its keys are the options of `recovery work`. The tables [schedule.NAME],
+    [webhook.NAME], [deliver.NAME], [limit.QUEUE] and [serve] work the same way for their commands.
 
-    Without a file, all other options are those of `recovery work`: recovery up --handler add:add
+    Without a file, all other options are passed to `recovery work`: recovery up --handler add:add
     """
     if context.args and context.args[0].lower().endswith(".toml") and not context.args[0].startswith("-"):
         raise typer.Exit(_run_file(context, *context.args))

@@ -29,31 +29,38 @@ Kind = Annotated[
 ]
 Events = Annotated[
     list[str] | None,
-    typer.Option(metavar="NAME", help="Take only this event, such as push or pull_request.opened. Can be repeated."),
+    typer.Option(metavar="NAME", help="Accept only this event, such as push or pull_request.opened. Can be repeated."),
 ]
 Fields = Annotated[
     list[str] | None,
-    typer.Option(metavar="PATH", help="Keep only this part of a body, such as pull_request.number. Can be repeated."),
+    typer.Option(
+        metavar="PATH", help="Keep only this field of the body, such as pull_request.number. Can be repeated."
+    ),
 ]
 Title = Annotated[
     str | None,
     typer.Option(
-        metavar="TEMPLATE", help="Name each task by fields of its body, like '#{issue.number} {issue.title}'."
+        metavar="TEMPLATE",
+        help="Build each task's title from fields of the body, like '#{issue.number} {issue.title}'.",
     ),
 ]
 Key = Annotated[
     str | None,
-    typer.Option(metavar="TEMPLATE", help="Give each task a key from fields of its body, like 'pull:{number}'."),
+    typer.Option(metavar="TEMPLATE", help="Build each task's key from fields of the body, like 'pull:{number}'."),
 ]
 Emit = Annotated[
     str | None,
-    typer.Option(metavar="TEMPLATE", help="Make no task, but emit an event of this name, like 'paid:{data.order}'."),
+    typer.Option(
+        metavar="TEMPLATE", help="Emit an event with this name instead of creating a task, like 'paid:{data.order}'."
+    ),
 ]
 ExpiresIn = Annotated[
-    float | None, typer.Option(metavar="TIME", parser=age, help="When each task expires, like 30d.  [default: 7d]")
+    float | None,
+    typer.Option(metavar="TIME", parser=age, help="Time until each task expires, like 30d.  [default: 7d]"),
 ]
 SecretFile = Annotated[
-    str | None, typer.Option(metavar="FILE", help="Use the secret in this file, not a random one. Stripe needs this.")
+    str | None,
+    typer.Option(metavar="FILE", help="Use the secret in this file instead of a random one. Required for Stripe."),
 ]
 Replace = Annotated[bool, typer.Option("--replace", help="If NAME exists, replace its options and keep its secret.")]
 WEBHOOK_ARGUMENTS: Final = {"events": "event", "fields": "field", "secret": "secret_file"} | {
@@ -71,16 +78,18 @@ webhooks = typer.Typer(help="Create, list and remove the webhooks of the service
 class WebhookOptions(Options):
     """Create the webhook NAME, and print its path and secret.
 
-    `recovery serve` stores each signed delivery to that path as a task. NAME is its sender, and gets its reply.
-    With --emit, the delivery becomes an event from NAME instead, for which the tasks of the queue can wait.
+    `recovery serve` stores each signed delivery to that path as a task. NAME is the task's sender, and receives the
+    reply. With --emit, each delivery instead becomes an event from NAME, which tasks in the queue can wait for.
     """
 
     name: Name
     kind: Kind
-    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue for its tasks or events.")]
+    to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue for the webhook's tasks or events.")]
     event: Events = None
     field: Fields = None
-    prompt: Annotated[str | None, typer.Option(metavar="TEXT", help="What an agent is to do with an event.")] = None
+    prompt: Annotated[
+        str | None, typer.Option(metavar="TEXT", help="Instructions for the agent that handles each event.")
+    ] = None
     title: Title = None
     key: Key = None
     emit: Emit = None
@@ -172,7 +181,7 @@ def list_webhooks(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson =
 
 @webhooks.command(cls=DatabaseCommand)
 def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Remove the webhook NAME. Its tasks stay."""
+    """Remove the webhook NAME. Its tasks are kept."""
     with opened(Queue, url, table_prefix) as queue:
         if not queue.remove_webhook(name):
             print_error(f"There is no webhook {name!r}. See: {suggested('webhook list')}")
