@@ -18,7 +18,7 @@ Read: TypeAlias = Callable[[Any, str, Context], Any]
 """Takes a value and its name, and returns what the route gets. Raises Problem or InvalidEnvelope."""
 Fields: TypeAlias = Mapping[str, "Field"]
 ABSENT: Final = object()
-TYPE_WORDS: Final = {str: "a text", bool: "true or false", list: "a list"}
+TYPE_WORDS: Final = {str: "a string", bool: "true or false", list: "a list"}
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -16,10 +16,10 @@ from recovery.model.messages import Access, Task
 from recovery.model.validation import checked_names, checked_text
 
 WAIT_SECONDS_MAX: Final = 60.0
-PAYLOAD: Final[Schema] = {"type": "object", "description": "What the worker gets."}
+PAYLOAD: Final[Schema] = {"type": "object", "description": "The JSON object passed to the worker."}
 OPTIONS: Final[dict[str, Schema]] = {
     **{name: described(option.rule.schema, option.description) for name, option in options.OPTIONS.items()},
-    "reply_to": {"type": ["string", "null"], "description": "null: nobody gets a reply, and you ask for the result."},
+    "reply_to": {"type": ["string", "null"], "description": "null: create no reply. Fetch the task to get its result."},
 }
 """The options of a message."""
 
@@ -33,7 +33,7 @@ def task_in_path(check_right: Callable[[Task, Access], None] | None = None) -> P
             check_right(task, context.access)
         return task
 
-    return in_path("task", "The id, its first 8 or more characters, or your message id.", read)
+    return in_path("task", "The task id, its first 8 or more characters, or your message id.", read)
 
 
 def read_worked_queues(value: object, context: Context) -> tuple[str, ...]:
@@ -57,7 +57,7 @@ def _read_worker(value: Any, name: str, _: Context) -> str:
 VisibleTask: TypeAlias = Annotated[Task, task_in_path()]
 WAIT: Final = in_query(
     "wait",
-    "For how many seconds to wait, if there is nothing yet.",
+    "How many seconds to wait if nothing is available yet (long polling).",
     NUMBER | {"minimum": 0, "maximum": WAIT_SECONDS_MAX},
     _read_wait,
 )
@@ -68,9 +68,7 @@ FOLLOWING: Final = Field(ref("Following"), lambda value, _, context: message_of(
 """A message that follows from a task, to a queue that the token names."""
 
 # The options of finish, fail and release, which an exchange has too.
-THEN: Final = list_field(FOLLOWING).described(
-    "Messages that follow from the task. They are stored together with the result."
-)
-RETRYABLE: Final = FLAG.described("false: another attempt would fail, too.")
-BEGAN: Final = FLAG.described("false: the work has never begun.")
+THEN: Final = list_field(FOLLOWING).described("Follow-up messages, stored in the same transaction as the result.")
+RETRYABLE: Final = FLAG.described("false: the failure is permanent, so make no further attempt.")
+BEGAN: Final = FLAG.described("false: the worker never started the task.")
 DELAY: Final = Field({"type": ["number", "null"], "minimum": 0}).described("Seconds until it is claimable again.")

@@ -13,22 +13,23 @@ from recovery.model.options import ATTEMPTS_MAX
 PROBLEMS: Final = {
     "400": "The body is not JSON.",
     "401": "The token is missing, unknown, revoked or expired.",
-    "403": "The token does not name this queue.",
+    "403": "The token does not grant access to this queue.",
     "404": "There is no such task, or the token may not see it.",
-    "409": "Other content is stored under this id, the task is in another state, or the claim is not valid any more.",
+    "409": "The id is already used for different content, the task is in the wrong state, or the claim is no longer "
+    "valid.",
     "413": "The body is too large.",
-    "422": "A field breaks a rule.",
-    "429": "The token's rate is used up, and nothing was stored. Send again after the seconds in `Retry-After`.",
-    "503": "The database does not answer, or the outcome is unknown. Send the same request again.",
+    "422": "A field is invalid.",
+    "429": "The token's rate limit was exceeded, and nothing was stored. Send again after `Retry-After` seconds.",
+    "503": "The database is unavailable, or the outcome is unknown. Send the same request again.",
 }
 PROBLEM: Final = object_of(
     {"status": INTEGER, "detail": described(STRING, "What is wrong, and what to do.")},
     {
         "field": STRING,
-        "limit": {"description": "The limit that the field breaks."},
-        "error": described(STRING, "The error of the contract, such as Fenced or PayloadCollision."),
-        "retry_after": described(INTEGER, "The seconds until the rate allows this request."),
-        "identity": described(STRING, "The message id that is taken."),
+        "limit": {"description": "The limit that the field exceeds."},
+        "error": described(STRING, "The name of the error, such as Fenced or PayloadCollision."),
+        "retry_after": described(INTEGER, "Seconds until the rate limit allows this request."),
+        "identity": described(STRING, "The message id that is already in use."),
     },
 )
 

@@ -90,7 +90,7 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
     if isinstance(error, CommitUnknown):
         return Problem(503, UNKNOWN, error=name)
     if isinstance(error, Fenced):  # Its text says what has become of the task, and a claim can be guessed.
-        return Problem(409, "This claim is not valid any more. Stop working on the task.", "claim", error=name)
+        return Problem(409, "This claim is no longer valid. Stop working on the task.", "claim", error=name)
     field, limit = getattr(error, "field", None), getattr(error, "limit", None)
     identity = error.identity if isinstance(error, PayloadCollision) else None
     limit = limit if isinstance(limit, int | float | str) else None

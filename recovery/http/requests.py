@@ -50,7 +50,7 @@ async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], 
 
 def too_large(bytes_max: int) -> Problem:
     """Return the problem for a body of more bytes than this."""
-    return Problem(413, f"A request may have {bytes_max} bytes.", limit=bytes_max)
+    return Problem(413, f"The request body must not exceed {bytes_max} bytes.", limit=bytes_max)
 
 
 def parse_json(data: bytes) -> Any:
@@ -107,7 +107,7 @@ def message_of(item: Any, access: Access) -> Message:
 
 def claim_of(body: Any, access: Access, field: str = "claim") -> Claim:
     """Return the claim of a request. That of another principal looks as if it did not exist."""
-    refusal = Problem(422, f"Send the object that claim has returned, as `{field}`.", field)
+    refusal = Problem(422, f"Send the object returned by claim as `{field}`.", field)
     if not isinstance(body, dict) or not {"task_id", "owner", "fence"} <= body.keys():
         raise refusal
     if type(body["fence"]) is not int or not is_text_key(body["owner"]) or not is_text_key(body["task_id"]):

@@ -211,7 +211,7 @@ class Service:
     async def answer(self, question: Task, answer: str, access: Access, comment: str | None = None) -> None:
         """Answer a question. Raises Problem, or what `Queue.answer` raises."""
         if not access.answers:
-            raise Problem(403, "This token may not answer questions. That needs one that was created with --answer.")
+            raise Problem(403, "This token may not answer questions. Use a token created with --answer.")
         await self.call(
             self.queue_of(access).answer, question.task_id, answer, AuthContext(access.name), comment=comment
         )
@@ -242,7 +242,7 @@ class KnownHosts:
         if scope["type"] == "http" and scope["path"] != HEALTH_PATH and not scope["path"].startswith(PATH_PREFIX):
             name = re.sub(r":\d+$", "", Headers(scope=scope).get("host", "")).strip("[]").lower()
             if name not in self._hosts:
-                problem = Problem(400, "The service is not known under this name. Start it with --allow-host NAME.")
+                problem = Problem(400, "The service does not accept this host name. Start it with --allow-host NAME.")
                 await problem.response()(scope, receive, send)
                 return
         await self._app(scope, receive, send)

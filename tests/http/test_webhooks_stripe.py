@@ -53,7 +53,7 @@ def test_14_18_a_signature_from_stripes_library_verifies(api, queue):
     """stripe-python made this header. It is old, so only its time is refused."""
     header = {"Stripe-Signature": "t=1700000000,v1=aabc64c88c05a7b65c4a1a4d6962c5f448fec5f45921fb582b874ff4e4416d29"}
     status, answer = post(api, stripe(queue), b'{"id": "evt_1"}', **header)
-    assert (status, answer["detail"].startswith("The signature is right"), refused(queue)) == (401, True, ["evt_1"])
+    assert (status, answer["detail"].startswith("The signature is valid"), refused(queue)) == (401, True, ["evt_1"])
 
 
 @on_sqlite

@@ -40,9 +40,9 @@ routes: Final = Routes()
 CLAIM_KEYS: Final = {"task_id": KEY, "owner": KEY, "fence": INTEGER}
 routes.named("UsedClaim", object_of(CLAIM_KEYS))
 LEASE: Final = object_of(CLAIM_KEYS | {"lease_until": NUMBER})
-RENEWED: Final = {200: ("It is stored.", LEASE)}
-NEW_STATE: Final = {200: ("It is stored.", object_of({"state": {"enum": list(TASK_STATES)}}))}
-OwnClaim: TypeAlias = Annotated[Claim, OWN_CLAIM.described("The object that `claim` has returned.")]
+RENEWED: Final = {200: ("The lease is renewed.", LEASE)}
+NEW_STATE: Final = {200: ("The task's state after the change.", object_of({"state": {"enum": list(TASK_STATES)}}))}
+OwnClaim: TypeAlias = Annotated[Claim, OWN_CLAIM.described("The object returned by `claim`.")]
 
 
 def _parse(data: bytes) -> dict[str, Any]:
@@ -57,13 +57,13 @@ def _lease(claim: Claim) -> Response:
 
 @routes.add("POST", "/claims/renew", RENEWED, parse=_parse)
 def renew(context: Context, claim: OwnClaim) -> Response:
-    """Start a new lease."""
+    """Renew the lease of a claim."""
     return _lease(context.queue.renew(claim))
 
 
 @routes.add("POST", "/claims/resume", RENEWED, parse=_parse)
 def resume(context: Context, claim: OwnClaim) -> Response:
-    """Renew a claim whose lease has ended, unless another worker has the task."""
+    """Renew a claim whose lease has expired, unless another worker has claimed the task."""
     return _lease(context.queue.resume(claim))
 
 
@@ -71,7 +71,7 @@ def resume(context: Context, claim: OwnClaim) -> Response:
 def checkpoint(
     context: Context, claim: OwnClaim, data: Annotated[Any, ANY.described("Up to 64 KiB.")] = None
 ) -> Response:
-    """Store something for later attempts."""
+    """Store a checkpoint for later attempts."""
     context.queue.checkpoint(claim, data)
     return Answer({"state": "running"})
 
@@ -80,7 +80,7 @@ def checkpoint(
 def finish(
     context: Context, claim: OwnClaim, result: Annotated[Any, ANY] = None, then: Annotated[Sequence[Message], THEN] = ()
 ) -> Response:
-    """End the task as done. It may be repeated."""
+    """Finish the task as done. Safe to repeat."""
     context.queue.finish(claim, result, then=then)
     return Answer({"state": DONE})
 
@@ -93,7 +93,7 @@ def fail(
     retryable: Annotated[bool, RETRYABLE] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """End a failed attempt."""
+    """Fail the current attempt."""
     return Answer({"state": context.queue.fail(claim, reason, retryable=retryable, delay=delay)})
 
 
@@ -104,5 +104,5 @@ def release(
     began: Annotated[bool, BEGAN] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """Give the task back. The attempt does not count."""
+    """Release the task. The attempt does not count."""
     return Answer({"state": context.queue.release(claim, began=began, delay=delay)})

@@ -40,7 +40,7 @@ def _check_may_continue(task: Task, access: Access) -> None:
 @routes.add(
     "POST",
     "/tasks/{task}/continue",
-    {202: ("A new task.", ref("Stored")), 200: ("It was stored before.", ref("Stored"))},
+    {202: ("A new task.", ref("Stored")), 200: ("A duplicate: already stored.", ref("Stored"))},
     is_strict=True,
 )
 async def continue_task(
@@ -50,7 +50,7 @@ async def continue_task(
     message_id: Annotated[str | None, Field(KEY)] = None,
     title: Annotated[str | None, Field(OPTIONS["title"])] = None,
 ) -> Response:
-    """Give more to do to the agent that has done a task, in the same conversation."""
+    """Send a follow-up to the agent that completed a task, in the same conversation."""
     await context.service.use_rate(context.access)
     ack = await context.service.call(
         context.queue.continue_task, task.task_id, payload, message_id=message_id, title=title

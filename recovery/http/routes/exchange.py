@@ -92,17 +92,17 @@ UPDATE_FIELDS: Final[Fields] = {
     "began": BEGAN,
     "step": Field(WAITING_STEP).described("With `suspend`: what the task waits for."),
     "failed_step": EXISTING_STEP.described("With `fail`: the step whose failed call a retry repeats."),
-    "notes": NOTES.described("What the run has noticed about its steps."),
+    "notes": NOTES.described("What the worker observed about the task's steps during this run."),
     "log": REPORTED_LOG.described("New output. Here, `end` counts the characters of this attempt."),
-    "isolate": FLAG.described("true: its process has died, so it must run alone next time."),
+    "isolate": FLAG.described("true: the task's process died, so the task must run alone next time."),
     "declined": checked_by(DECLINED.schema, lambda value, name: Declined(DECLINED.check(value, name))).described(
-        "With `release`: why it was not run."
+        "With `release`: why the task was not run."
     ),
     "hold": checked_by(HOLD.schema, HOLD.check).described(
-        "With `release`: for how many seconds no worker may start a task of this queue."
+        "With `release`: the number of seconds during which no worker may start a task from this queue."
     ),
     "max_attempts": Field(OPTIONS["max_attempts"].rule.schema, _read_attempts).described(
-        "With `renew`: replaces that of a task whose claim says `has_default_attempts`."
+        "With `renew`: the new maximum for a task whose claim has `has_default_attempts`."
     ),
 }
 DEMAND_FIELDS: Final[Fields] = {
@@ -115,8 +115,10 @@ COST_FIELDS: Final[Fields] = {
     "claim": OWN_CLAIM.required(),
     "run": checked_by(TEXT_KEY.schema, TEXT_KEY.check)
     .required()
-    .described("Your name for the run, unique in its request."),
-    "usd": checked_by(COST.schema, COST.check).described("All that the run has cost so far. Without it: unknown."),
+    .described("Your name for the run, unique within its request."),
+    "usd": checked_by(COST.schema, COST.check).described(
+        "The total cost of the run so far. Omit it if the cost is unknown."
+    ),
 }
 
 
@@ -144,14 +146,16 @@ def _read_isolated(value: object, name: str, context: Context) -> tuple[str, ...
 UPDATES: Final = objects_field(routes.named("Update", fields_schema(UPDATE_FIELDS)), _read_update, UPDATES_MAX)
 DEMANDS: Final = objects_field(routes.named("Demand", fields_schema(DEMAND_FIELDS)), _read_demand, DEMANDS_MAX)
 COSTS: Final = objects_field(routes.named("RunCost", fields_schema(COST_FIELDS)), _read_cost, UPDATES_MAX)
-ISOLATED: Final = Field(list_of(KEY), _read_isolated).described("Where to look for a task that must run alone.")
+ISOLATED: Final = Field(list_of(KEY), _read_isolated).described("The queues to search for a task that must run alone.")
 EXCHANGED: Final = routes.named(
     "Exchanged", object_of(schema_of(Exchanged, without="numbers")["properties"] | {"claims": list_of(ref("Claim"))})
 )
 
 
 @routes.add(
-    "POST", "/exchanges", {200: ("The state of each task, or `lost`, or `locked`: send that update again.", EXCHANGED)}
+    "POST",
+    "/exchanges",
+    {200: ("The state of each task, or `lost` or `locked`. After `locked`, send that update again.", EXCHANGED)},
 )
 def exchange(
     context: Context,
@@ -159,7 +163,9 @@ def exchange(
     updates: Annotated[Sequence[Update], UPDATES] = (),
     demands: Annotated[Sequence[Demand], DEMANDS] = (),
     isolated_from: Annotated[Sequence[str], ISOLATED] = (),
-    is_idle: Annotated[bool, FLAG.described("true: claim such a task, in place of the demands.")] = False,
+    is_idle: Annotated[
+        bool, FLAG.described("true: claim a task that must run alone, instead of serving `demands`.")
+    ] = False,
     costs: Annotated[Sequence[RunCost], COSTS] = (),
 ) -> Response:
     """Renew claims, end attempts and claim tasks, in one transaction."""

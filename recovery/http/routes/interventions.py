@@ -38,43 +38,45 @@ from recovery.model.messages import (
 )
 
 routes: Final = Routes()
-Why: TypeAlias = Annotated[str | None, TEXT.described("It is recorded.")]
+Why: TypeAlias = Annotated[str | None, TEXT.described("The reason, for the record.")]
 WARNINGS: Final = {"warnings": described(list_of(STRING), "What the retry may repeat or leave out.")}
 RETRIED: Final = object_of({"task": described(STRING, "The id of the retry."), "duplicate": BOOLEAN}, WARNINGS)
 OR_DEFAULT: Final = {"type": ["number", "null"]}
 EXPIRES_IN: Final = Field(OPTIONS["expires_in"] | OR_DEFAULT).described(
-    "By default a week, or as long as the task had."
+    "By default a week, or as long as the original task had."
 )
 BUDGET: Final = Field(OPTIONS["budget_usd"] | OR_DEFAULT).described(
-    "A new budget for the whole request. Only for an operator."
+    "A new budget for the whole request. Operators only."
 )
-RESULT: Final = ANY.described("Its result, also null. Without this field, the case is closed.")
+RESULT: Final = ANY.described("The result to record, which can be null. Omit this field to close the task.")
 
 
 @routes.add(
-    "POST", "/tasks/{task}/cancel", {200: ("Whether it was open.", object_of({"task": STRING, "cancelled": BOOLEAN}))}
+    "POST",
+    "/tasks/{task}/cancel",
+    {200: ("Whether the task was open.", object_of({"task": STRING, "cancelled": BOOLEAN}))},
 )
 def cancel(
     context: Context,
     task: VisibleTask,
     why: Why = None,
-    chain: Annotated[bool, FLAG.described("true: also cancel every open task below it.")] = False,
+    chain: Annotated[bool, FLAG.described("true: also cancel the task's open descendants.")] = False,
 ) -> Response:
     """Cancel a task."""
     was_open = context.queue.cancel(task.task_id, by=actor(context.access), why=why, chain=chain)
     return Answer({"task": task.task_id, "cancelled": was_open})
 
 
-@routes.add("POST", "/tasks/{task}/retry", {202: ("A new task.", RETRIED), 200: ("It is open already.", RETRIED)})
+@routes.add("POST", "/tasks/{task}/retry", {202: ("A new task.", RETRIED), 200: ("A retry is already open.", RETRIED)})
 async def retry(
     context: Context,
     task: Annotated[Task, task_in_path(check_may_send)],
     why: Why = None,
     expires_in: Annotated[float | None, EXPIRES_IN] = None,
-    from_start: Annotated[bool, FLAG.described("true: do not keep its steps and its checkpoint.")] = False,
+    from_start: Annotated[bool, FLAG.described("true: discard the task's steps and checkpoint.")] = False,
     budget_usd: Annotated[float | None, BUDGET] = None,
 ) -> Response:
-    """Run a task again that has failed, was cancelled or has expired."""
+    """Retry a task that failed, was cancelled or expired."""
     service, access = context.service, context.access
     await service.use_rate(access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
@@ -87,18 +89,20 @@ async def retry(
 def show_retry_warnings(
     context: Context,
     task: VisibleTask,
-    from_start: Annotated[bool, flag_in_query("from_start", "true: of a retry from the start.")] = False,
+    from_start: Annotated[
+        bool, flag_in_query("from_start", "true: return the warnings for a retry from the start.")
+    ] = False,
 ) -> Response:
-    """Say what a retry of a task may repeat or leave out."""
+    """List what a retry of a task may repeat or skip."""
     task_ids = [] if task.payload is None else [task.task_id]  # Warnings name steps, which go with the payload.
     warnings = context.queue.retry_warnings(task_ids, from_start=from_start)
     return Answer({"warnings": warnings.get(task.task_id, ())})
 
 
 # Strict, because a misspelt result would close the case.
-@routes.add("POST", "/tasks/{task}/resolve", {200: ("The case is settled.", schema_of(Resolved))}, is_strict=True)
+@routes.add("POST", "/tasks/{task}/resolve", {200: ("The task is resolved.", schema_of(Resolved))}, is_strict=True)
 def resolve(
     context: Context, task: VisibleTask, why: Why = None, result: Annotated[Any, RESULT] = NO_RESULT
 ) -> Response:
-    """Settle a task that has ended without a result. This needs the token of an operator."""
+    """Resolve a task that ended without a result. Requires an operator's token."""
     return Answer(asdict(context.queue.resolve(task.task_id, result, by=actor(context.access), why=why)))

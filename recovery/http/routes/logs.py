@@ -59,6 +59,6 @@ def _check_may_read(task: Task, _: Access) -> None:
 
 @routes.add("GET", "/logs/{task}", {200: ("The log.", LOG), 204: ("The task has reported nothing.", None)})
 async def show_log(context: Context, task: Annotated[Task, task_in_path(_check_may_read)]) -> Response:
-    """Return the progress and the last output of a task whose payload you may read."""
+    """Return the progress and the most recent output of a task. Requires access to its payload."""
     log = await context.service.logs(task, context.access)
     return Response(status_code=204) if log is None else Answer(asdict(log))

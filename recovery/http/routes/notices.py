@@ -41,9 +41,12 @@ OwnNotice: TypeAlias = Annotated[
     Delivery,
     Field(ref("UsedClaim"), _read_notice).described("The question's `task_id`, and the notice's `owner` and `fence`."),
 ]
-PEOPLE: Final = Field(list_of(KEY), _read_people).described("Your name. An operator can name anybody.")
+PEOPLE: Final = Field(list_of(KEY), _read_people).described("Your name. An operator can name any recipient.")
 PERSON: Final = in_path("person", "Your name.", lambda text, name, context: _read_people([text], name, context))
-CLAIMED: Final = {200: ("`payload` is the body to deliver.", schema_of(Delivery)), 204: ("There is none.", None)}
+CLAIMED: Final = {
+    200: ("`payload` is the body to deliver.", schema_of(Delivery)),
+    204: ("There is no notice to deliver.", None),
+}
 SETTLED: Final = object_of({"state": {"enum": [SENT, PENDING, DEAD]}})
 
 
@@ -51,10 +54,10 @@ SETTLED: Final = object_of({"state": {"enum": [SENT, PENDING, DEAD]}})
 def claim_notice(
     context: Context,
     recipients: Annotated[tuple[str, ...], PEOPLE],
-    page_url: Annotated[str, TEXT.described("What the link begins with, such as https://queue.example.")],
+    page_url: Annotated[str, TEXT.described("The base URL of links to questions, such as https://queue.example.")],
     worker: Annotated[str, WORKER.described("The name of the dispatcher.")] = "dispatcher",
 ) -> Response:
-    """Claim the notice of an open question that has waited longest."""
+    """Claim the notice that has waited longest, among those of open questions."""
     runtime, origin = context.queue.runtime, checked_page_url(page_url)
     runtime.add_notices(recipients)
     notice = runtime.claim_notice(owner_prefix(context.access) + worker, recipients, origin)
@@ -70,28 +73,30 @@ def _visible_part(notice: Delivery, context: Context) -> Delivery:
     return replace(notice, payload=canonical_json(body | {"title": None}))
 
 
-@routes.add("POST", "/notices/renew", {200: ("It is stored.", object_of({"lease_until": NUMBER}))})
+@routes.add("POST", "/notices/renew", {200: ("The lease is renewed.", object_of({"lease_until": NUMBER}))})
 def renew_notice(context: Context, claim: OwnNotice) -> Response:
-    """Start a new lease on a notice."""
+    """Renew the lease on a notice."""
     return Answer({"lease_until": context.queue.runtime.renew_notice(claim).lease_until})
 
 
-@routes.add("POST", "/notices/settle", {200: ("It is stored.", SETTLED)})
+@routes.add("POST", "/notices/settle", {200: ("The outcome is stored.", SETTLED)})
 def settle_notice(
     context: Context,
     claim: OwnNotice,
     delivered: Annotated[bool, FLAG],
     error: Annotated[str | None, TEXT.described("Why it was not delivered.")] = None,
-    permanent: Annotated[bool, FLAG.described("true: another attempt would fail, too.")] = False,
-    reached: Annotated[bool, FLAG.described("false: the receiver was away, so the attempt does not count.")] = True,
+    permanent: Annotated[bool, FLAG.described("true: the failure is permanent, so make no further attempt.")] = False,
+    reached: Annotated[
+        bool, FLAG.described("false: the receiver was unreachable, so the attempt does not count.")
+    ] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """Store how the delivery of a notice went."""
+    """Record the outcome of a notice's delivery."""
     outcome = {"error": error, "permanent": permanent, "reached": reached, "delay": delay or 0.0}
     return Answer({"state": context.queue.runtime.settle_notice(claim, delivered=delivered, **outcome)})
 
 
-@routes.add("GET", "/notices/{person}", {200: ("Whether one has.", object_of({"has_open": BOOLEAN}))})
+@routes.add("GET", "/notices/{person}", {200: ("Whether such a question exists.", object_of({"has_open": BOOLEAN}))})
 def has_open_notices(context: Context, person: Annotated[tuple[str, ...], PERSON]) -> Response:
-    """Say whether an open question to a person still has to be delivered."""
+    """Check whether an open question to a person has yet to be delivered."""
     return Answer({"has_open": context.queue.runtime.has_open_notices(person)})

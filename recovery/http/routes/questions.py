@@ -28,14 +28,16 @@ from recovery.model.states import DONE
 
 routes: Final = Routes()
 ANSWER: Final = replace(TEXT, if_missing="").described("One of the choices or, if there are none, any text.")
-COMMENT: Final = TEXT.described("Up to 4,000 characters that are stored beside the answer.")
+COMMENT: Final = TEXT.described("A comment of up to 4,000 characters, stored with the answer.")
 
 
-@routes.add("GET", "/questions", {200: ("The payload of each has `question` and `choices`.", list_of(ref("Task")))})
+@routes.add(
+    "GET", "/questions", {200: ("The questions. Each payload has `question` and `choices`.", list_of(ref("Task")))}
+)
 async def list_questions(
-    context: Context, to: Annotated[str | None, in_query("to", "Only the questions to this person.")] = None
+    context: Context, to: Annotated[str | None, in_query("to", "Only questions addressed to this person.")] = None
 ) -> Response:
-    """List the open questions to you, the oldest first. An operator sees those to all."""
+    """List the open questions addressed to you, oldest first. An operator sees everyone's."""
     return Answer([shown(task) for task in await context.service.questions(context.access, to)])
 
 
@@ -45,6 +47,6 @@ async def list_questions(
 async def answer_question(
     context: Context, task: VisibleTask, answer: Annotated[str, ANSWER], comment: Annotated[str | None, COMMENT] = None
 ) -> Response:
-    """Answer a question. This needs a token with `--answer`, of the person asked or of an operator."""
+    """Answer a question. Requires a token with `--answer` that belongs to the person asked or to an operator."""
     await context.service.answer(task, answer, context.access, comment)
     return Answer({"task": task.task_id, "state": DONE})

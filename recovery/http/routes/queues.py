@@ -46,8 +46,8 @@ from recovery.model.validation import (
 routes: Final = Routes()
 QUEUE: Final = routes.named("Queue", schema_of(QueueStatus))
 CLAIM: Final = routes.named("Claim", schema_of(Claim))
-ALSO: Final = "Another queue. It can be repeated: the task that comes first in all of them is claimed."
-ENDED: Final = flag_in_query("ended", "true: count those that have ended, too, which can take a second.")
+ALSO: Final = "An additional queue. Can be repeated. The claim takes the first task across all the queues."
+ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can take a second.")
 
 
 def worked_queues(*, or_operator: bool = False) -> Parameter:
@@ -64,7 +64,7 @@ def worked_queues(*, or_operator: bool = False) -> Parameter:
 
 @routes.add("GET", "/queues", {200: ("The queues.", list_of(QUEUE))})
 def list_queues(context: Context, with_ended: Annotated[bool, ENDED] = False) -> Response:
-    """Count the tasks of the queues on which you work."""
+    """Count the tasks in the queues that your token may work on."""
     access, statuses = context.access, context.queue.queues(with_ended=with_ended)
     return Answer([asdict(status) for status in statuses if access.operates or status.queue in access.works_on])
 
@@ -76,7 +76,7 @@ async def claim(
     wait: Annotated[float, WAIT] = 0.0,
     worker: Annotated[str, WORKER.described("The name of this worker.")] = "worker",
 ) -> Response:
-    """Claim a task. Renew the claim before its lease ends, and end the task with it."""
+    """Claim a task. Renew the claim before its lease expires, and use it to finish or fail the task."""
     service, owner = context.service, owner_prefix(context.access) + worker
     await service.note_claiming(owner, queues)
 
@@ -90,11 +90,11 @@ async def claim(
     return Response(status_code=204) if claimed is None else Answer(asdict(claimed))
 
 
-@routes.add("GET", "/queues/{queue}/claimable", {200: ("The queues that have such a task.", list_of(KEY))})
+@routes.add("GET", "/queues/{queue}/claimable", {200: ("The queues that have a claimable task.", list_of(KEY))})
 async def list_claimable(
     context: Context, queues: Annotated[list[str], worked_queues(or_operator=True)], wait: Annotated[float, WAIT] = 0.0
 ) -> Response:
-    """Find out whether a task can be claimed, or wait until one can. Nothing is claimed."""
+    """Check whether a task is claimable, or wait until one is. Nothing is claimed."""
     service = context.service
 
     async def poll() -> list[str] | None:
@@ -106,18 +106,18 @@ async def list_claimable(
 
 def _read_limited(queue: str, _: str, context: Context) -> str:
     if not context.access.operates:
-        raise Problem(403, "Only an operator may limit a queue. That needs a token that was created with --operate.")
+        raise Problem(403, "Only an operator may limit a queue. Use a token created with --operate.")
     return queue
 
 
-@routes.add("PUT", "/limits/{queue}", {204: ("They are stored.", None)}, is_strict=True)
+@routes.add("PUT", "/limits/{queue}", {204: ("The limits are stored.", None)}, is_strict=True)
 def limit(
     context: Context,
     queue: Annotated[str, in_path("queue", "The name of the queue.", _read_limited)],
     rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
-    running: Annotated[int | None, Field(INTEGER).described("How many may run at a time.")] = None,
-    fair: Annotated[bool, FLAG.described("true: keys take turns.")] = False,
+    running: Annotated[int | None, Field(INTEGER).described("How many tasks may run at a time.")] = None,
+    fair: Annotated[bool, FLAG.described("true: share the queue fairly among keys, so that they take turns.")] = False,
 ) -> Response:
-    """Replace the limits of a queue, which bind all workers. An empty object removes them."""
+    """Replace the limits of a queue, which apply across all workers. An empty object removes them."""
     context.queue.limit(queue, rate=rate, running=running, fair=fair)
     return Response(status_code=204)

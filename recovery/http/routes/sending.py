@@ -44,7 +44,7 @@ from recovery.model.validation import (
 
 routes: Final = Routes()
 STORED: Final = routes.named(
-    "Stored", object_of({"task": described(STRING, "The id of its task."), "duplicate": BOOLEAN})
+    "Stored", object_of({"task": described(STRING, "The id of the task."), "duplicate": BOOLEAN})
 )
 
 
@@ -53,9 +53,13 @@ def message_schemas(attempts_max: int) -> dict[str, Schema]:
     required = {"to": described(KEY, "The queue."), "payload": PAYLOAD}
     options = OPTIONS | {"max_attempts": OPTIONS["max_attempts"] | {"maximum": attempts_max}}
     sent = {
-        "message_id": described(KEY, "Your own id. The same message again under it creates no second task."),
+        "message_id": described(
+            KEY, "Your own id (an idempotency key). Sending the same message with it again creates no second task."
+        ),
         "hops": INTEGER | {"minimum": 0} | meaning("hops"),
-        "parent": described(OWN_CLAIM.schema, "The claim on the task from which it is sent. Not in a list."),
+        "parent": described(
+            OWN_CLAIM.schema, "The claim on the task that sends this message. Not allowed in a list of messages."
+        ),
     }
     example = {"to": "default", "message_id": "order-1", "payload": {"numbers": [2, 3]}}
     return {
@@ -65,10 +69,12 @@ def message_schemas(attempts_max: int) -> dict[str, Schema]:
 
 
 @routes.add(
-    "POST", "/tasks", {202: ("It is stored.", one_or_list(STORED)), 200: ("It was stored before.", one_or_list(STORED))}
+    "POST",
+    "/tasks",
+    {202: ("Stored.", one_or_list(STORED)), 200: ("A duplicate: already stored.", one_or_list(STORED))},
 )
 async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref("Message")))]) -> Response:
-    """Send a message, or a list that is stored whole or not at all."""
+    """Send a message, or a list of messages that is stored atomically."""
     service, access = context.service, context.access
     items = body if isinstance(body, list) else [body]
     if not 1 <= len(items) <= BATCH_MAX:
@@ -93,14 +99,16 @@ def _read_queue(value: object, _: str, context: Context) -> object:
     return value
 
 
-@routes.add("POST", "/events", {202: ("It is stored.", STORED), 200: ("It was stored before.", STORED)}, is_strict=True)
+@routes.add(
+    "POST", "/events", {202: ("Stored.", STORED), 200: ("A duplicate: already stored.", STORED)}, is_strict=True
+)
 async def emit(
     context: Context,
-    to: Annotated[str, Field(KEY, _read_queue).described("The queue whose tasks may wait for it.")],
-    name: Annotated[str, Field(KEY).described("The name that they wait for.")],
+    to: Annotated[str, Field(KEY, _read_queue).described("The queue whose tasks can wait for the event.")],
+    name: Annotated[str, Field(KEY).described("The name of the event.")],
     payload: Annotated[Any, Field(PAYLOAD)] = None,
 ) -> Response:
-    """Emit an event, and wake the tasks that wait for it."""
+    """Emit an event, and wake the tasks that are waiting for it."""
     await context.service.use_rate(context.access)
     ack = await context.service.call(context.queue.emit, name, payload, to=to)
     return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)

@@ -63,7 +63,7 @@ routes: Final = Routes()
 NUMBER_MAX: Final = 2**31 - 1
 EXISTING_STEP: Final = checked_by(INTEGER, partial(checked_int, low=FIRST_STEP, high=NUMBER_MAX))
 NEXT_STEP: Final = replace(EXISTING_STEP, schema=INTEGER | {"minimum": FIRST_STEP}).described(
-    "The next number, or that of an exact repeat."
+    "The next step number, or the same number when repeating a request exactly."
 )
 NAME: Final = checked_by(KEY, checked_text)
 STEP_NAME: Final = NAME.described("The name by which later runs find the step.")
@@ -104,13 +104,13 @@ FIELDS_BY_KIND: Final[dict[str, Fields]] = {
     StepKind.SLEEP: {"seconds": Field(NUMBER).described("For `sleep`.")},
     StepKind.WAIT: {
         "events": Field(list_of(KEY)).described("For `wait_for`: the names of the events."),
-        "sender": Field(KEY).described("For `wait_for`: whose events count."),
+        "sender": Field(KEY).described("For `wait_for`: accept events only from this sender."),
         "expires_in": EXPIRES_IN,
     },
 }
 IDENTITY: Final[Fields] = {"step_name": STEP_NAME, "arguments": ARGUMENTS, "is_cleanup": IS_CLEANUP}
 KEPT: Final = checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=-1)).described(
-    "A negative step: take this kept one, of any kind, in place of a new one."
+    "The negative number of a step kept by a retry. That step, of any kind, is used instead of a new one."
 )
 KINDS_FIELDS: Final = {name: field for fields in FIELDS_BY_KIND.values() for name, field in fields.items()}
 WAITING_STEP: Final = routes.named("Step", fields_schema({**HEAD, **KINDS_FIELDS, **IDENTITY, "kept": KEPT}))
@@ -190,29 +190,29 @@ WorkedClaim: TypeAlias = Annotated[Claim, Field(OWN_CLAIM.schema, _read_worked_c
 @routes.add(
     "POST",
     "/claims/steps",
-    {200: ("An item for each call. `value` is JSON as a text, or null if it is over 4 KiB.", list_of(STEP_ITEM))},
+    {200: ("One item per call. `value` is a string of JSON, or null if it exceeds 4 KiB.", list_of(STEP_ITEM))},
 )
 def list_steps(
     context: Context,
     claim: WorkedClaim,
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
-    """Return the steps that a claimed task has taken. An exchange adds a step that waits."""
+    """Return the steps that a claimed task has taken. To add a step that waits, use an exchange."""
     return Answer([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
 REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string", "null"]}}, "required": ["refusal"]}
 
 
-@routes.add("POST", "/claims/begin", {200: ("With a `refusal`, the budget is spent: fail the task.", REFUSAL)})
+@routes.add("POST", "/claims/begin", {200: ("A `refusal` means that the budget is spent: fail the task.", REFUSAL)})
 def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
-    """Record that the function of a new step begins, so that a retry can warn of it. It may be repeated."""
+    """Record that the function of a new step is starting, so that a retry can warn about it. Safe to repeat."""
     return Answer({"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))})
 
 
-@routes.add("POST", "/claims/once", {204: ("It is stored.", None)})
+@routes.add("POST", "/claims/once", {204: ("The step is stored.", None)})
 def add_once(
     context: Context,
     claim: WorkedClaim,
@@ -223,7 +223,7 @@ def add_once(
     arguments: Annotated[str | None, ARGUMENTS] = None,
     is_cleanup: Annotated[bool, IS_CLEANUP] = False,
 ) -> Response:
-    """Store the result of a function as a step. It may be repeated."""
+    """Store the result of a function as a step. Safe to repeat."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
     context.queue.runtime.add_once(claim, replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup))
     return Response(status_code=204)
@@ -233,14 +233,16 @@ DECISION: Final = routes.named("Decision", schema_of(Decision))
 VALID_SECONDS: Final = checked_by(NUMBER, lambda value, name: checked_seconds(value, name, 0.001, TIME_MAX))
 
 
-@routes.add("POST", "/claims/approval", {200: ("Without an `approval`, the claim has ended.", DECISION)})
+@routes.add("POST", "/claims/approval", {200: ("If there is no `approval`, the claim has ended.", DECISION)})
 def decide_approval(
     context: Context,
     claim: WorkedClaim,
-    person: Annotated[str, PERSON.described("Who must say yes.")],
-    valid_seconds: Annotated[float | None, VALID_SECONDS.described("For how long a yes counts.")] = None,
+    person: Annotated[str, PERSON.described("The person who must approve the task.")],
+    valid_seconds: Annotated[float | None, VALID_SECONDS.described("How long an approval is valid.")] = None,
 ) -> Response:
-    """Return the yes under which a claimed task may run. If it has none, ask the person, and suspend the task."""
+    """Return the approval that authorizes a claimed task. If there is none, ask the person and suspend the task."""
     if person == context.access.name:
-        raise Problem(422, "Nobody may answer their own question. Give the worker a token of its own name.", "person")
+        raise Problem(
+            422, "Nobody may answer their own question. Give the worker a token with a different name.", "person"
+        )
     return Answer(asdict(context.queue.runtime.decide_approval(claim, Guard(person, valid_seconds))))

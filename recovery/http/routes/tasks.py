@@ -59,13 +59,13 @@ FILTER: Final = Parameter(
 )
 LIMIT: Final = in_query(
     "limit",
-    "By default, 100. A page has fewer if the tasks are large. The last one is empty.",
+    "The page size, by default 100. Pages are shorter if the tasks are large. The last page is empty.",
     INTEGER | {"minimum": 1, "maximum": PAGE_MAX},
     lambda text, name, _: checked_int(int(text) if re.fullmatch("[0-9]{1,9}", text) else -1, name, 1, PAGE_MAX),
 )
 AFTER: Final = in_query(
     "after",
-    "The last task of the page before.",
+    "The last task of the previous page.",
     read=lambda identity, _, context: context.service.find_visible(identity, context.access),
 )
 
@@ -74,11 +74,11 @@ AFTER: Final = in_query(
 async def list_tasks(
     context: Context,
     task_filter: Annotated[TaskFilter, FILTER],
-    newest: Annotated[bool, flag_in_query("newest", "false: the oldest first.")] = True,
+    newest: Annotated[bool, flag_in_query("newest", "false: oldest first.")] = True,
     limit: Annotated[int, LIMIT] = 100,
     after: Annotated[Task | None, AFTER] = None,
 ) -> Response:
-    """List the tasks that you have sent. An operator sees those of all."""
+    """List the tasks that you have sent. An operator sees the tasks of all senders."""
     service, access = context.service, context.access
     wanted = task_filter if task_filter.root is not None else own_filter(task_filter, access)
     texts: list[str] = []
@@ -108,7 +108,7 @@ def _is_found_by_hidden_field(part: Task, wanted: TaskFilter) -> bool:
 
 @routes.add("GET", "/tasks/{task}", {200: ("The task.", TASK)})
 async def show_task(context: Context, task: VisibleTask, wait: Annotated[float | None, WAIT] = None) -> Response:
-    """Return a task. With `wait`, return it when it has ended, or its retry."""
+    """Return a task. With `wait`, first wait until the task, or its retry, has ended."""
     if wait is None:
         return Answer(shown(task))
     service = context.service
@@ -125,8 +125,8 @@ async def show_task(context: Context, task: VisibleTask, wait: Annotated[float |
     return Answer(shown(checked_visible(latest, context.access)))
 
 
-@routes.add("GET", "/explanations/{task}", {200: ("What has happened.", EXPLANATION)})
+@routes.add("GET", "/explanations/{task}", {200: ("The task's status and history.", EXPLANATION)})
 async def explain(context: Context, task: VisibleTask) -> Response:
-    """Tell what has happened to a task, and what happens next."""
+    """Return a task's status and history, and what happens next."""
     explanation = await context.service.explain(task, context.access)
     return Answer(current_dict(explanation) | {"task": shown(explanation.task)})

@@ -37,8 +37,8 @@ STANDARD_HEADERS: Final = ("webhook-id", "webhook-timestamp", "webhook-signature
 STRIPE_HEADER: Final = "Stripe-Signature"
 TOLERANCE_SECONDS: Final = 300
 UNTIMELY: Final = (
-    "The signature is right, but its time is more than 5 minutes {side} the service's clock. "
-    "Check both clocks, and sign each attempt anew. Otherwise it may be a replay."
+    "The signature is valid, but its timestamp is more than 5 minutes {side} the service's clock. "
+    "Check both clocks, and sign each attempt with the current time. Otherwise it may be a replay."
 )
 
 
@@ -93,7 +93,9 @@ class Incoming(ABC):
         """Return the problem for a signature that does not match. If it is of another kind, that is the mistake."""
         kinds = [name for name, kind in KINDS.items() if any(map(self._request.headers.get, kind.signature_headers))]
         if kinds and self.webhook.kind not in kinds:
-            sentence = f"This has the signature of another kind of webhook. Create the webhook with --kind {kinds[0]}."
+            sentence = (
+                f"The delivery is signed for a different kind of webhook. Create the webhook with --kind {kinds[0]}."
+            )
         return Problem(401, sentence)
 
 
@@ -242,4 +244,4 @@ def _text(body: Any, name: str) -> str | None:
 
 
 def _ignored() -> Response:
-    return Answer({"ignored": True, "detail": "The signature is right, but the webhook does not take this event."})
+    return Answer({"ignored": True, "detail": "The signature is valid, but the webhook does not accept this event."})

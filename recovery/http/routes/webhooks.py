@@ -20,9 +20,9 @@ from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4
 """How much larger than a payload a body may be: form encoding can triple it."""
-LESS: Final = "Keep less of each body, with the webhook's option --field."
+LESS: Final = "Use the webhook's --field option to keep only part of each body."
 TOO_NEW: Final = "The webhook %r needs a newer release, so a delivery was not stored. Upgrade this service."
-UNCONFIRMED: Final = "The webhook %r has refused the delivery %.130r without confirming its signature: %s"
+UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirming its signature: %s"
 
 
 class Refusal(NamedTuple):
@@ -96,7 +96,9 @@ class WebhookApi:
                 return event
             ack = self._runtime.receive_event(incoming.webhook, event)
         except RecursionError:
-            raise Problem(413, f"A payload may have {JSON_DEPTH_MAX} levels.", "payload", JSON_DEPTH_MAX) from None
+            raise Problem(
+                413, f"A payload may be nested at most {JSON_DEPTH_MAX} levels deep.", "payload", JSON_DEPTH_MAX
+            ) from None
         except InvalidEnvelope as error:
             if error.field == "payload" and error.limit is not None:
                 raise Problem(413, f"{error} {LESS}", error.field, error.limit) from error
@@ -107,7 +109,7 @@ class WebhookApi:
         """Record a refusal: now, or when the database answers again."""
         if refusal.problem.status != 503 and await self._record(name, delivery_id, refusal):
             return
-        logger.warning("The webhook %r has refused the delivery %.130r: %s", name, delivery_id, refusal.problem.detail)
+        logger.warning("The webhook %r refused the delivery %.130r: %s", name, delivery_id, refusal.problem.detail)
         if refusal.may_be_replay:
             if len(self._unrecorded) < REPLAYS_SHARE * REFUSALS_MAX:
                 self._unrecorded.setdefault((name, delivery_id), refusal)

@@ -61,7 +61,7 @@ LIMITS: Final = {
     "protocol": INTEGER,
 }
 TOKEN: Final = routes.named("Token", object_of(schema_of(Access)["properties"] | LIMITS))
-NOTED: Final = {204: ("It is noted.", None)}
+NOTED: Final = {204: ("Recorded.", None)}
 
 
 def _read_owner(worker: str, name: str, context: Context) -> str:
@@ -78,7 +78,7 @@ def _read_pause(item: dict[str, Any], context: Context) -> WorkerPause:
     return WorkerPause(values["queue"], values.get("reason", ""), values.get("until"))
 
 
-Owner: TypeAlias = Annotated[str, in_path("worker", "The name that it uses for its claims.", _read_owner)]
+Owner: TypeAlias = Annotated[str, in_path("worker", "The name that the worker uses for its claims.", _read_owner)]
 QUEUES: Final = Field(list_of(KEY) | {"minItems": 1}, _read_queues, if_missing=[])
 PAUSES: Final = objects_field(routes.named("Pause", fields_schema(PAUSE_FIELDS)), _read_pause, NAMES_MAX)
 
@@ -90,14 +90,14 @@ def note_worker(
     queues: Annotated[list[str], QUEUES],
     pauses: Annotated[list[WorkerPause] | None, PAUSES] = None,
 ) -> Response:
-    """Say once a minute that a worker is alive, while it has a long task."""
+    """Send a worker's heartbeat. Call this once a minute during a long task."""
     context.queue.note_worker(owner, queues, pauses=pauses)
     return Response(status_code=204)
 
 
 @routes.add("DELETE", "/workers/{worker}", NOTED)
 async def forget_worker(context: Context, owner: Owner) -> Response:
-    """Say that a worker has ended."""
+    """Report that a worker has exited."""
     await context.service.forget_worker(owner)
     return Response(status_code=204)
 

@@ -39,7 +39,7 @@ async def checked_form(request: Request, bytes_max: int = FORM_BYTES_MAX) -> dic
     if from_elsewhere(request) or not hmac.compare_digest(
         fields.get("form", "").encode(), form_token(request).encode()
     ):
-        raise Problem(403, "This form is not from this page, or you have signed in anew. Load the page again.")
+        raise Problem(403, "This form came from another site or an earlier sign-in. Reload the page.")
     return fields
 
 

@@ -95,7 +95,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 def _result_of(fields: dict[str, str]) -> Any:
-    return parsed_json(fields.get("result", ""), "result", 'Write null, or a text with its quotes: "receipt 77".')
+    return parsed_json(fields.get("result", ""), "result", 'Write null, or a string in quotes: "receipt 77".')
 
 
 async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access) -> None:
@@ -104,7 +104,7 @@ async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access
     numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}
     answer = numbered.get(fields["choice"]) if "choice" in fields else fields.get("answer")
     if answer is None:
-        raise Problem(422, "The answer is missing. Press one of the choices, or write an answer.", "answer")
+        raise Problem(422, "The answer is missing. Select one of the choices, or write an answer.", "answer")
     comment = checked_comment(fields.get("comment"))
     try:
         await site.service.answer(task, answer, access, comment)
