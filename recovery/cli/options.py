@@ -78,7 +78,7 @@ def database_only(url: str) -> str:
     """Return the URL to open, unless it is that of a service."""
     url = url_or_default(url)
     if is_service(url):
-        raise typer.BadParameter("This needs the URL of the database, and not that of the service.")
+        raise typer.BadParameter("This command needs the URL of the database, not the URL of the service.")
     return url
 
 
@@ -186,7 +186,7 @@ def call_with_retry(call: Callable[[], R], until: float = float("inf")) -> R:
             if time.monotonic() > until:
                 raise
             if not has_warned:
-                print(f"{error} (The next try is in a second.)", file=sys.stderr, flush=True)
+                print(f"{error} (Retrying in a second.)", file=sys.stderr, flush=True)
             has_warned = True
             time.sleep(1)
 

@@ -45,7 +45,7 @@ BAD_ENDS: Final = {
 }
 STEP_WARNINGS: Final = {
     kinds.STEPS_DIFFER: "differed from stored steps, and may have skipped or repeated an effect,",
-    kinds.ONCE_LATE: "had a function of `once` return too late, so that it may have run twice,",
+    kinds.ONCE_LATE: "had a `once` function that returned too late, and may have run twice,",
 }
 COLLECTS_SECONDS: Final = WEEK_SECONDS
 """For how long after its last delivery a recipient is expected to collect its replies."""
@@ -307,7 +307,7 @@ class _Survey(Repository):
             sentence = f"{_schedules(broken)} cannot fire: {_short(broken[0].error or '')}"
             yield Concern(kinds.SCHEDULES_BROKEN, len(broken), sentence, suggested("schedule list"))
         if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
-            sentence = f"{_schedules(late)} did not fire on time: that needs a running worker or service"
+            sentence = f"{_schedules(late)} did not fire on time: schedules need a running worker or service"
             yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, suggested("serve"))
 
     def asking_schedules(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
@@ -316,7 +316,7 @@ class _Survey(Repository):
             return
         if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
             task_ids = tuple(str(schedule.question) for schedule in asking[:EXAMPLES_MAX])
-            sentence = f"{_schedules(asking)} will skip every time until a question is answered"
+            sentence = f"{_schedules(asking)} will skip every run until a question is answered"
             command = suggested("show", task_ids[0][:12])
             yield Concern(kinds.SCHEDULES_ASKING, len(asking), sentence, command, task_ids=task_ids)
 

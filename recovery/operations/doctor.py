@@ -74,7 +74,7 @@ def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
         for index in table.indexes:
             if index.name not in indexes:
                 create = " ".join(str(sa.schema.CreateIndex(index).compile(dialect=connection.dialect)).split())
-                yield Finding("error", f"The index {index.name} is missing, so that calls become slow.", f"{create};")
+                yield Finding("error", f"The index {index.name} is missing, which slows down queries.", f"{create};")
 
 
 def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
@@ -99,7 +99,7 @@ def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
             yield Finding(
                 severity,
                 f"The disk has only {free // 1024**2} MiB left.",
-                f"Make room in {path.parent}, or run: {suggested('purge')}",
+                f"Free up space in {path.parent}, or run: {suggested('purge')}",
             )
             break
 
@@ -111,7 +111,7 @@ def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Findi
     if abs(difference) > CLOCK_SECONDS:
         yield Finding(
             "warning",
-            f"The clocks of this computer and of the server differ by {abs(difference):.0f} s, so deadlines are wrong.",
+            f"This computer's clock differs from the server's by {abs(difference):.0f} s, so deadlines are wrong.",
             "timedatectl set-ntp true, on both",
         )
     oldest = connection.exec_driver_sql(
@@ -138,7 +138,7 @@ def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Findi
 
 def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     callers = CallerRepository(Unit(connection, settings))
-    remedy = "Let a worker or the service of this release run for a minute, and restart any of an earlier release."
+    remedy = "Run a worker or the service of this release for a minute. Restart any that run an earlier release."
     if count := len(callers.suspended_without_calls()):
         yield Finding("warning", f"Suspended tasks whose calls have all ended: {count}.", remedy)
     if count := len(callers.ended_with_open_calls()):

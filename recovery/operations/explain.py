@@ -61,7 +61,7 @@ ENDS: Final = {
     states.FAILED: "failed",
     states.CANCELLED: "cancelled",
     states.EXPIRED: "expired",
-    states.HOP_LIMIT: "refused, because it came through too many agents",
+    states.HOP_LIMIT: "refused, because it passed through too many agents",
 }
 
 
@@ -253,7 +253,7 @@ def _resolution(task: Task, entries: Sequence[TimedEntryRow]) -> str | None:
     entry = next((entry for entry in entries if entry.subject == RESOLVE and task.state == states.DONE), None)
     if entry is None:
         return None
-    return f"none: {repr(entry.owner) if entry.owner else 'a person'} gave it its result"
+    return f"none: {repr(entry.owner) if entry.owner else 'a person'} recorded its result"
 
 
 def _about_missing_steps(notes: Sequence[StepNote], steps: Sequence[StepStatus]) -> str:
@@ -262,7 +262,7 @@ def _about_missing_steps(notes: Sequence[StepNote], steps: Sequence[StepStatus])
     missing = [note for note in notes if note.step not in stored]
     remarks = [(note.step, REMARKS[note.kind]) for note in missing if note.kind in REMARKS]
     begun = {note.step for note in missing if note.kind is Note.BEGUN} - {step for step, _ in remarks}
-    remarks += [(step, "its function has begun, and no value is stored") for step in sorted(begun)]
+    remarks += [(step, "its function has begun, but no value is stored") for step in sorted(begun)]
     return "".join(f"; step {step}: {remark}" for step, remark in remarks)
 
 
@@ -330,7 +330,7 @@ def _next_of_parked(task: Task, steps: Sequence[StepStatus], now: float) -> str 
 def _next_of_failed_call(task: Task) -> str | None:
     if task.caller is None or task.state not in states.TASK_BAD_ENDS:
         return None
-    remedy = f"if it has had its effect, `recovery resolve {task.task_id[:12]} --result JSON` records that; "
+    remedy = f"if it took effect, `recovery resolve {task.task_id[:12]} --result JSON` records that; "
     uncertain = remedy if task.max_attempts == task.attempts == 1 else ""
     return f"its caller handles this, or fails too; {uncertain}see: recovery show {task.caller[:12]}"
 
@@ -339,7 +339,7 @@ def _next_of_uncertain(task: Task, calls: Sequence[StepStatus]) -> str | None:
     if not calls:
         return None
     title = call_title(calls[0].target, str(calls[0].task_id), calls[0].name)
-    check = f"check whether the only attempt of the call to {title} has had its effect"
+    check = f"check whether the only attempt of the call to {title} took effect"
     return f"{check}; if so, resolve that call with its result; if not, run: recovery retry {task.task_id[:12]}"
 
 
@@ -352,7 +352,7 @@ def _next_of_spent(task: Task, cost: RequestCost) -> str | None:
 
 
 def _next_of_closed(task: Task) -> str | None:
-    return "nothing: the case is closed" if task.resolved_at is not None and task.state != states.DONE else None
+    return "nothing: the task was closed" if task.resolved_at is not None and task.state != states.DONE else None
 
 
 def _latest_retry(repository: LookupRepository, task: Task) -> str | None:
@@ -429,7 +429,7 @@ def about_approval(questions: Sequence[StoredTaskRow]) -> str:
     if (question := _last_yes(questions)) is None:
         return ""
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(question.ended_at))
-    void = "" if question is questions[-1] else ", but that yes no longer counts"
+    void = "" if question is questions[-1] else ", but that approval is no longer valid"
     return f"; approved by {question.owner!r} at {when}{void}"
 
 

@@ -92,7 +92,7 @@ def restored(connection: sa.Connection, settings: Settings) -> None:
 def backup(engine: sa.Engine, file: str | PathLike[str]) -> None:
     """Write a copy of a SQLite database to a new file."""
     if engine.dialect.name != "sqlite":
-        raise Misconfigured("Only a SQLite database is copied like this. For PostgreSQL, use pg_dump.")
+        raise Misconfigured("Only a SQLite database can be backed up this way. For PostgreSQL, use pg_dump.")
     _translated(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
 
 
@@ -101,7 +101,7 @@ def backup_any_release(url: str, file: str | PathLike[str], table_prefix: str) -
     engine = backends.open_engine(url)
     try:
         if not _has_tables(engine, table_prefix):
-            raise SchemaMismatch("This database has no tables of recovery. Check --url and --table-prefix.")
+            raise SchemaMismatch("This database has no recovery tables. Check --url and --table-prefix.")
         backup(engine, file)
     finally:
         engine.dispose()
@@ -126,7 +126,7 @@ def restore(
     """
     target = backends.parse_url(url_or_default(url))
     if target.get_backend_name() != "sqlite":
-        raise Misconfigured("Only a SQLite database is restored like this. For PostgreSQL, see: recovery restored")
+        raise Misconfigured("Only a SQLite database can be restored this way. For PostgreSQL, see: recovery restored")
     if not Path(file).is_file():
         raise Misconfigured("There is no such file to restore.")
     path = Path(target.database or "").absolute()
@@ -150,7 +150,7 @@ def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) ->
     finally:
         engine.dispose()
     if not has_tables:
-        raise Misconfigured("The file has no tables of recovery. Choose a file that recovery backup has written.")
+        raise Misconfigured("The file has no recovery tables. Choose a file written by recovery backup.")
     migrate(url, table_prefix=table_prefix, report=report)
     engine = backends.open_engine(url)
     try:

@@ -175,7 +175,7 @@ def _lines_of_step(items: Sequence[StepStatus], cells: int) -> Iterator[str]:
         yield f"{start}  {name}{len(items)} calls: {', '.join(f'{n} {state}' for state, n in counts.items())}"
         items = [item for item in items if item.state != states.DONE][:CALLS_SHOWN_MAX]
     yield from (f"{start}  {item}" for item in items)
-    fate = {KEPT: "a retry keeps it", ANEW: "a retry takes it anew"}.get(first.in_retry or "")
+    fate = {KEPT: "a retry keeps it", ANEW: "a retry repeats it"}.get(first.in_retry or "")
     yield from (f"{' ' * len(place)}  ({text})" for text in (*first.remarks, fate) if text)
 
 

@@ -71,7 +71,7 @@ def test_16_2_a_run_that_its_worker_stops_has_its_cost(command, bill):
 def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     command.run("send", "--as", "me", "--id", "a", "--budget-usd", "1", "1 answer")
     ran = command.run(*WORK, ONLY_TOTALS="1", NO_COSTS="1", CLAUDE_CONFIG_DIR=str(command.folder))
-    assert "has a budget, which cannot count this run" in ran.err
+    assert "has a budget, but this run cannot be counted" in ran.err
     cost = story(command, "a").cost
     assert (cost.usd, cost.unknown_runs) == (None, 1)
     assert str(cost).startswith("unknown for the request, of a budget of $1.00; 1 run has reported no cost, so the")

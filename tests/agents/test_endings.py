@@ -141,7 +141,7 @@ def test_16_3_a_turn_of_codex_that_is_cut_off_is_not_free(queue, printing, last,
 def test_an_answer_of_grok_without_our_tools_gets_a_warning(queue, printing, caplog):
     """The text also stands in for the output of `grok mcp list`."""
     assert work(queue, printing("grok", text("recovery"), end("end_turn"), sends_to=["review"])).state == "done"
-    assert "before it had our tools" in caplog.text
+    assert "before it had loaded recovery's tools" in caplog.text
 
 
 def test_the_guide_names_the_releases_that_were_tested():

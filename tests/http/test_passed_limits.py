@@ -59,7 +59,7 @@ def test_2_4_the_commands(command, value, limit):
         ("[a]\r\nqueue =\xa0'a'", "U+00A0 NO-BREAK SPACE"),
         ("[a]\nqueue = \u201ca\u201d", "QUOTATION MARK"),
         ("```toml\n[a]\n```", "Markdown fence"),
-        ("[a]\rslots = 2\r", "line ends"),
+        ("[a]\rslots = 2\r", "line endings"),
     ],
     ids=["deep", "dotted", "long", "inline", "space", "quotes", "fence", "cr"],
 )

@@ -140,7 +140,7 @@ def test_11_8_on_a_terminal_a_warning_is_followed_by_a_question(firm, command, u
     failed_payroll(firm, Bank("ann"))
     monkeypatch.setattr("io.TextIOWrapper", type("Terminal", (io.TextIOWrapper,), {"isatty": lambda _: True}))
     with unchanged():
-        assert "Go on?" in command.run(*arguments, stdin="n\n").err
+        assert "Continue?" in command.run(*arguments, stdin="n\n").err
     assert command.run(*arguments, "--yes").out.startswith(("retried", "resolved"))
 
 

@@ -106,12 +106,12 @@ class AgentHandler:
         if principal is None:
             raise Misconfigured(f"{purpose}, the agent needs a name: --as NAME.")
         if principal in self._asks:
-            raise Misconfigured("Nobody may answer their own question. Give the agent a name of its own with --as.")
+            raise Misconfigured("Nobody may answer their own question. Give the agent a different name with --as.")
         self._queue.runtime.check_may_send(self._asks)
         if find_spec("mcp") is None:
-            raise Misconfigured(f"{purpose}, the agent needs the library mcp: pip install mcp")
+            raise Misconfigured(f"{purpose}, the agent needs the mcp package: pip install mcp")
         if setup is not None and not has_tools(self._name):
-            raise Misconfigured(f"{self._name} takes tools from your own configuration only. Run once: {setup}")
+            raise Misconfigured(f"{self._name} loads tools only from your own configuration. Run this once: {setup}")
 
     @sparing_the_task(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
@@ -204,7 +204,9 @@ class AgentHandler:
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
         if self._has_tools and self._profile.setup and report.answer is not None and not (run / TOOLS_LISTED).exists():
             # Grok 1.0 waits only two seconds for them. A quick answer may be good all the same.
-            warning = "Warning: %s has answered task %s before it had our tools. Check that `recovery mcp` runs."
+            warning = (
+                "Warning: %s answered task %s before it had loaded recovery's tools. Check that `recovery mcp` runs."
+            )
             logger.warning(warning, self._name, claim.task_id[:12])
         if report.has_reached_budget:
             raise spending.stop_at_budget(run, report)

@@ -52,7 +52,7 @@ class Spending:
         if session is not None and total:
             self._conversation.record(session, total)
         if usd is None and self._claim.budget_usd is not None:
-            warning = "Warning: Task %s has a budget, which cannot count this run: %s has reported no cost."
+            warning = "Warning: Task %s has a budget, but this run cannot be counted against it: %s reported no cost."
             logger.warning(warning, self._claim.task_id[:12], self._name)
         return self._report(run, usd, is_new=True)
 

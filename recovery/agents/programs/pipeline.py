@@ -17,7 +17,7 @@ Program = Callable[[Any, Claim], Any]
 def handing_on(queue: Queue, program: Program, then: Sequence[str]) -> Program:
     """Return a handler that sends each result to the queues `then`, in the transaction that stores it."""
     if queue.settings.principal is None:
-        raise Misconfigured("To hand results on, the worker needs a name: --as NAME.")
+        raise Misconfigured("To forward results, the worker needs a name: --as NAME.")
     names = checked_names(list(dict.fromkeys(then)), "--then")
     queue.runtime.check_may_send(names)
 

@@ -127,7 +127,7 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
         parts = (content[start : start + 2**20] for start in range(0, len(content), 2**20))
         content = b"".join([*(decoder.decode(part).encode() for part in parts), decoder.decode(b"", True).encode()])
     except UnicodeError:
-        raise ValueError("the file of --each is not text in UTF-8") from None
+        raise ValueError("the --each file is not UTF-8 text") from None
     lines: list[tuple[int, bytes]] = []
     number, end = 1, 0
     for line in LINE.finditer(content):

@@ -84,7 +84,7 @@ def retry(
     and the other filters: recovery retry --state failed --since 1h
     """
     if (task_id is None) == (wanted.state is None):
-        raise typer.BadParameter("Name one task, or choose tasks with --state.")
+        raise typer.BadParameter("Name one task, or select tasks with --state.")
     options: dict[str, Any] = {"from_start": from_start, "expires_in": None, "budget_usd": budget_usd}
     if expires_in is not None:
         options["expires_in"] = seconds_or_age(expires_in)
@@ -138,7 +138,7 @@ def cancel(
     --queue or the other filters: recovery cancel --queue code
     """
     if (task_id is None) == (not wanted.arguments()):
-        raise typer.BadParameter("Name one task, or choose tasks with --queue, --from or another filter.")
+        raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
     with opened(Queue, url, table_prefix) as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
         if task_id is not None:
             names = named(explained(queue, task_id).task, dry_run=dry_run)
@@ -181,7 +181,7 @@ def replay(
     questions in bulk instead, use --all or --to.
     """
     if (task_id is None) == (not every and recipient is None):
-        raise typer.BadParameter("Name one task, or choose replies with --all or --to.")
+        raise typer.BadParameter("Name one task, or select replies with --all or --to.")
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
             story = explained(queue, task_id)
@@ -211,7 +211,10 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
     names = labels_of(to_retry(queue, wanted))
     if not names and (call := next((task for task in found(queue, wanted) if task.caller), None)):
         command = suggested("show", str(call.caller)[:ID_CHARACTERS])
-        print(f"Only calls and questions fit. Retry their callers instead. See one: {command}", file=sys.stderr)
+        print(
+            f"Only calls and questions match. Retry their callers instead. For an example, see: {command}",
+            file=sys.stderr,
+        )
     return names
 
 
@@ -281,7 +284,7 @@ def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
 def ask_to_go_on(*, yes: bool) -> None:
     """End the command unless the user agrees. Without a terminal, go on."""
     with redirect_stdout(sys.stderr):
-        if not (yes or not sys.stdin.isatty() or typer.confirm("Go on?")):
+        if not (yes or not sys.stdin.isatty() or typer.confirm("Continue?")):
             raise typer.Exit
 
 

@@ -66,4 +66,4 @@ def warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Ite
     for call in calls:
         if call.state in (RUNNING, SUSPENDED) or call.task_id in claimed:
             name = f"{call.target!r} (task {str(call.task_id)[:ID_CHARACTERS]})"
-            yield f"Warning: The call to {name} had begun, and may have had its effect."
+            yield f"Warning: The call to {name} had begun, and may have taken effect."

@@ -135,7 +135,7 @@ class DeliverOptions(Options):
             raise UsageError("questions", "--questions posts to a webhook. Give its https:// address in --to.")
         if is_service(self.url) and not (self.questions and all(target.webhook for target in targets)):
             raise UsageError(
-                "url", "Replies need the URL of the database. Through the service, only --questions works."
+                "url", "Delivering replies requires a database URL. With a service URL, only --questions works."
             )
         if self.page_url is not None:
             if not self.questions:
@@ -161,7 +161,7 @@ class DeliverOptions(Options):
         questions, page_url = self.questions and target.webhook is not None, self._page_url()
         if questions and _is_local(page_url) and not _is_local(target.url):
             warning = f"The links to questions begin with {page_url}, which opens only on this computer."
-            print(wrapped(f"Warning: {warning} Name the page's address with --page-url."), file=sys.stderr, flush=True)
+            print(wrapped(f"Warning: {warning} Set the page's address with --page-url."), file=sys.stderr, flush=True)
         with (
             open_with_retry(Queue, self.url, self.table_prefix) as queue,
             target.opened(self.to_prefix, self.to_schema, function) as receiver,
@@ -191,7 +191,7 @@ def delivery_text(queue: Queue, dispatched: Dispatched) -> str:
     """What is printed for one delivery. If the reply is dead, also how to find out more."""
     task_id = dispatched.reply_id.partition(":")[2]
     text = f"{dispatched.state:<7}  {delivery_name(queue, dispatched.reply_id)}"
-    text += "  The receiver had it already." if dispatched.duplicate else ""
+    text += "  The receiver already had it." if dispatched.duplicate else ""
     if dispatched.state in (PENDING, DEAD):
         story = queue.explain(task_id)
         if delivery := story.reply or story.notice:

@@ -55,7 +55,7 @@ class LimitOptions(Options):
             facts = {"queue": status.queue, **asdict(status.limit or QueueLimit())}
             print(json.dumps(facts) if self.as_json else describe_limit(status))
         if not (statuses or self.as_json):
-            print("No queue that this token may see has limits." if is_service(self.url) else "No queue has limits.")
+            print("No queue visible to this token has limits." if is_service(self.url) else "No queue has limits.")
         return 0
 
     def mistakes(self) -> list[OptionError]:
@@ -93,5 +93,5 @@ def describe_limit(status: QueueStatus) -> str:
     if limit.reason and (status.waiting or limit.held_until):
         lines.append(wrapped(f"  {status.waiting} waiting, because {one_line(limit.reason)}"))
     if limit.held_until is not None:
-        lines.append(f"  To end the hold: {suggested('unpause', status.queue)}")
+        lines.append(f"  To lift the hold: {suggested('unpause', status.queue)}")
     return "\n".join(lines)

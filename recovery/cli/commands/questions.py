@@ -78,16 +78,18 @@ def answer(
     service URL, your token identifies you, and must have been created with --answer.
     """
     if MARK in os.environ:
-        refuse("A program or an agent that works on a task may not answer questions. Leave this one to the person.")
+        refuse("A program or agent that runs a task may not answer questions. The person asked must answer.")
     if by is None and not is_service(url):
-        raise typer.BadParameter("Say who answers, with --as NAME.")
+        raise typer.BadParameter("Name the person who answers with --as NAME.")
     with opened(Queue, url, table_prefix) as queue:
         if is_service(url) and by not in (None, queue.settings.principal):
             refuse(f"This token belongs to {queue.settings.principal!r}. To answer as {by!r}, use that person's token.")
         task = explained(queue, task_id).task
         if not task.is_question:  # By now, a request could wait for another question than the one that was read.
             if asked := [one for one in queue.questions() if one.root == (task.root or task.task_id)]:
-                refuse("This task is not a question. Its request asks:", described(queue, asked, url))
+                refuse(
+                    "This task is not a question. Its request has these open questions:", described(queue, asked, url)
+                )
             refuse(f"This task is not a question. Use an id from: {suggested('questions')}")
         try:
             queue.answer(task.task_id, text, by, comment=comment)

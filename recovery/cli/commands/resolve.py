@@ -71,9 +71,11 @@ def resolve(
     and the other filters: recovery resolve --state failed --until 1d
     """
     if (task_id is None) == (wanted.state is None) or wanted.state not in (None, *TASK_BAD_ENDS, CANCELLED):
-        raise typer.BadParameter("Name one task, or choose tasks with --state failed, expired, hop_limit or cancelled.")
+        raise typer.BadParameter("Name one task, or select tasks with --state failed, expired, hop_limit or cancelled.")
     if task_id is None and result is not None:
-        raise typer.BadParameter("A result belongs to one task. Name it, or leave out --result to close them all.")
+        raise typer.BadParameter(
+            "--result applies to a single task. Name one, or omit --result to close all matching tasks."
+        )
     value = _parsed(result)
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
@@ -86,12 +88,12 @@ def resolve(
                 ask_to_go_on(yes=yes)
         else:
             names = labels_of(to_retry(queue, wanted))
-            confirm(f"{counted(len(names), 'task')} {wanted.state}, and not settled.", yes=yes, dry_run=dry_run)
+            confirm(f"{counted(len(names), 'task')} {wanted.state}, and not resolved.", yes=yes, dry_run=dry_run)
 
         def settle(batch: Sequence[str]) -> Lines:
             (ended_id,) = batch
             if task_id is None and (task := queue.task(ended_id)) is not None and task.retried_as:
-                raise WrongState(f"Message {message_name(queue, ended_id)} has been retried meanwhile.")
+                raise WrongState(f"Message {message_name(queue, ended_id)} was retried in the meantime.")
             resolved = queue.resolve(ended_id, value, by=by, why=why)
             verb = "closed" if result is None else "resolved"
             text = f"{'already ' * resolved.duplicate}{verb}  {resolved.task_id[:ID_CHARACTERS]}  {names[ended_id]}"
@@ -101,13 +103,13 @@ def resolve(
 
 
 def _parsed(result: str | None) -> Any:
-    remedy = "A text needs double quotes: --result '\"receipt 77\"'"
+    remedy = "A JSON string needs double quotes: --result '\"receipt 77\"'"
     return NO_RESULT if result is None else parsed_json(result, "--result", remedy)
 
 
 def _what_follows(resolved: Resolved) -> str:
     if resolved.request is not None:
-        return f"\nIts request goes on as task {resolved.request[:ID_CHARACTERS]}."
+        return f"\nIts request continues as task {resolved.request[:ID_CHARACTERS]}."
     if not resolved.failed_calls:
         return ""
     count, command = len(resolved.failed_calls), suggested("show", resolved.failed_calls[0][:ID_CHARACTERS])

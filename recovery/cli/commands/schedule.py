@@ -100,7 +100,7 @@ class ScheduleOptions(Options):
                     replace=self.replace,
                 )
             except PayloadCollision:
-                print_error(f"Another schedule is named {self.name!r}. To change it, add --replace.")
+                print_error(f"A schedule named {self.name!r} already exists. To change it, add --replace.")
                 return 1
             print(json.dumps(asdict(added)) if self.as_json else describe(queue, added, with_notes=False))
         return 0
@@ -136,7 +136,7 @@ class ScheduleOptions(Options):
 def payload_of(text: str | None, payload: str | None) -> Any:
     """Return what a schedule sends. With neither argument, that is an empty object."""
     if text is not None and payload is not None:
-        raise UsageError("payload", "Give a text or --payload, not both.")
+        raise UsageError("payload", "Give TEXT or --payload, not both.")
     return parsed_json("{}" if payload is None else payload, "payload") if text is None else {"prompt": text}
 
 
@@ -176,7 +176,7 @@ def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tu
     yield "Next", str(schedule.paused) if schedule.next_at is None else local(schedule.next_at)
     if schedule.question and (question := queue.task(schedule.question)):
         command = suggested("questions", to=question.queue)
-        yield "Waits", f"for an answer from {question.queue!r}, and skips its times until then. See: {command}"
+        yield "Waits", f"for an answer from {question.queue!r}, and skips its runs until then. See: {command}"
     if schedule.error:
         yield "Error", schedule.error
     if schedule.last_at is not None:
@@ -194,7 +194,7 @@ def pause(*, name: Name, by: By = None, why: Why = None, url: Url, table_prefix:
     """Stop the schedule NAME from sending tasks. Its open tasks continue."""
     with opened(Queue, url, table_prefix) as queue:
         _require(queue.pause_schedule(name, by, why), name)
-    print(f"paused  {name!r}  Go on with: {suggested('schedule unpause', name)}")
+    print(f"paused  {name!r}  To resume: {suggested('schedule unpause', name)}")
 
 
 @schedules.command(cls=DatabaseCommand)

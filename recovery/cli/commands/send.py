@@ -214,13 +214,17 @@ class Source:
         """Decide what the arguments mean, beside the options."""
         if self.payload_json is not None:
             if self.attachments or (first, self.text, self.file) != (None, None, None):
-                raise typer.BadParameter("--payload is the whole payload. Give no text, file or attachment with it.")
+                raise typer.BadParameter(
+                    "--payload is the whole payload. It cannot be combined with text, a file or an attachment."
+                )
             return
         if sum(value is not None for value in (first, self.text, self.file)) > 1:
             raise typer.BadParameter("Give only one of an argument, --text and --file.")
         if second is not None:
             if second != STANDARD_INPUT and not os.path.lexists(second):
-                raise typer.BadParameter(f"There is no file {second!r}. Put a text of several words in quotes.")
+                raise typer.BadParameter(
+                    f"There is no file {second!r}. If the text has several words, put it in quotes."
+                )
             self.attachments = [second, *self.attachments]
         if first is not None and (first == STANDARD_INPUT or is_message_file(first)):
             self.file = first
@@ -229,10 +233,10 @@ class Source:
             warn_of_other_meaning(first)
         elif self.text is None and self.file is None and not self.attachments:
             if sys.stdin.isatty():
-                raise typer.BadParameter("Give a text, or a file of messages: recovery send --as NAME FILE")
+                raise typer.BadParameter("Give the text to send, or a file of messages: recovery send --as NAME FILE")
             self.file = STANDARD_INPUT
         if self.file is not None and self.attachments:
-            raise typer.BadParameter("Send one file of messages at a time. Only a text can have attachments.")
+            raise typer.BadParameter("Send one file of messages at a time. Attachments can only be added to text.")
 
     def payload(self) -> dict[str, Any]:
         """Return the payload of the one message."""
@@ -256,7 +260,7 @@ class Source:
     def warn_of_unused(self) -> None:
         """Say what was given, but not sent."""
         if self.file is not None and self.message_id is not None:
-            warn("--id was not used, because it names a text. In a file, give each message a message_id.")
+            warn("--id was ignored, because it applies only to TEXT. In a file, give each message a message_id.")
         if STANDARD_INPUT not in (self.file, *self.attachments) and has_unread_input():
             warn("Data on standard input was not sent. Add it with --attach -, or ignore it with </dev/null.")
 
@@ -273,11 +277,11 @@ def json_object(text: str) -> dict[str, Any] | None:
 def warn_of_other_meaning(text: str) -> None:
     """Warn if a text was probably meant as a payload or a file."""
     if json_object(text) is not None:
-        warn('This JSON is sent as a text, in {"prompt": TEXT}. --payload and --text say which you mean.')
+        warn('This JSON is sent as text, in {"prompt": TEXT}. Use --payload or --text to be explicit.')
     elif os.path.isfile(text):  # noqa: PTH113 - a Path raises for a long text
-        warn(f"{text!r} has no messages, so its name is sent as a text. To send its content, use --attach.")
+        warn(f"{text!r} has no messages, so its name is sent as text. To send its content, use --attach.")
     elif text.lower().endswith((*SUFFIXES, ".json")) and " " not in text:
-        warn(f"There is no file {text!r}, so this is sent as a text. --file and --text say which you mean.")
+        warn(f"There is no file {text!r}, so this is sent as text. Use --file or --text to be explicit.")
 
 
 def warn(sentence: str) -> None:
@@ -310,7 +314,7 @@ class Sending:
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
         if self.options.keys() - {"title"}:
-            raise typer.BadParameter("A continuation has the key and other options of its task. Leave them out.")
+            raise typer.BadParameter("A continuation inherits the key and other options of its task. Leave them out.")
         task = explained(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):
             raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")

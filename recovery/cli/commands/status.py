@@ -113,7 +113,7 @@ def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> l
 def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> list[str]:
     """Return the table of the workers, and their pauses."""
     if not workers:
-        return ["No worker was seen lately."]
+        return ["No worker has been seen recently."]
     rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
     for worker in workers:
         names = ", ".join(quoted_label(task) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
@@ -131,7 +131,7 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
         queue.pause(name, by, why)
         if not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
             print(f"Warning: {name!r} has no open task and no worker. Check its spelling.", file=sys.stderr)
-    print(f"paused  {name!r}  Go on with: {suggested('unpause', name)}")
+    print(f"paused  {name!r}  To resume: {suggested('unpause', name)}")
 
 
 def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:

@@ -70,7 +70,7 @@ def list_tasks(
             return
         requests = requests_of(tasks, queue.task)
     if not tasks:
-        print("There are no such tasks.", file=sys.stderr)
+        print("No tasks match.", file=sys.stderr)
         return
     print_tasks(tasks, requests, by_end=wanted.state in TASK_BAD_ENDS)
     if wanted.state in TASK_BAD_ENDS and (calls := sum(task.caller is not None for task in tasks)):

@@ -120,4 +120,4 @@ def wait_for_work(queue: Queue, name: str, timeout: float) -> int:
             if any(waiting):
                 return waiting[0]
             alarm.sleep(pause_seconds)
-    raise TimeoutError(f"No task has come to {name!r}.")
+    raise TimeoutError(f"No task arrived in {name!r}.")

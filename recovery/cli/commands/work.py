@@ -266,7 +266,7 @@ class WorkOptions(Options):
         if self.approval_valid is not None and self.approval is None and not self.app:
             yield UsageError("approval_valid", "--approval-valid needs --approval.")
         if self.agent is not None and self.slots > 1 and self.worktree is None:
-            yield UsageError("slots", "Agents work in a folder one at a time. For --slots, add --worktree.")
+            yield UsageError("slots", "Only one agent can work in a folder at a time. To use --slots, add --worktree.")
         if self.log_format not in ("text", "json"):
             yield UsageError("log_format", "--log-format must be text or json.")
 

@@ -63,7 +63,7 @@ def text_chunks(stream: BufferedReader) -> Iterator[str]:
             yield decoder.decode(data, has_ended)
     except UnicodeDecodeError as error:
         yield error.object[: error.start].decode(encoding)
-        raise InvalidEnvelope(f"It is not text in {encoding.upper()}. Save it with the encoding UTF-8.") from None
+        raise InvalidEnvelope(f"It is not text in {encoding.upper()}. Save it as UTF-8.") from None
 
 
 def _read_available(stream: BufferedReader) -> bytes:

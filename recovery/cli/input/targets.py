@@ -43,7 +43,7 @@ def checked_targets(
     if apply and len(webhooks) == len(targets):
         raise UsageError("apply", "--apply runs in a receiver's database. Leave it out for a webhook.")
     if webhooks and not all(target.name for target in targets):
-        raise UsageError("to", "With a webhook, say whose replies each receiver gets: --to NAME=URL, or --as NAME.")
+        raise UsageError("to", "A webhook needs a recipient whose replies it receives: --to NAME=URL, or --as NAME.")
     secrets = _secrets(secret_files, [target.name for target in webhooks])
     for target in webhooks:
         name = checked_text(target.name, "recipient")

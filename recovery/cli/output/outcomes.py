@@ -50,7 +50,7 @@ class WorkReporter:
         warn_of_long_drain(queue, names)
 
     def load_failed(self, error: Misconfigured) -> None:
-        print_error(f"{error} Waiting for a change of the code.")
+        print_error(f"{error} Waiting for the code to change.")
 
     def code_changed(self, file: Path) -> None:
         print_notice(f"{file.name} has changed. Restarting.")

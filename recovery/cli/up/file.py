@@ -108,7 +108,7 @@ def _unseen_cause(text: str, error: tomllib.TOMLDecodeError) -> str:
     if rest.startswith("```"):
         return " Remove the Markdown fence."
     if rest.startswith("\r"):
-        return " Save it with LF or CRLF as its line ends."
+        return " Save it with LF or CRLF line endings."
     if rest[:1].isascii():
         return ""
     character = f"U+{ord(rest[0]):04X} {unicodedata.name(rest[0], '')}".strip()
@@ -192,7 +192,7 @@ def _above_first_table(document: dict[str, Any], keys: list[str], errors: Mistak
                 unknown_key(key, keys, "Give each table its own name, in single brackets: [NAME] or [schedule.NAME].")
             )
         else:
-            remedy = f"Only {', '.join(keys)} and `serve = false` can stand above the first table."
+            remedy = f"Only {', '.join(keys)} and `serve = false` are allowed above the first table."
             errors.append(unknown_key(key, keys, remedy))
 
 
@@ -221,7 +221,9 @@ def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors:
     """Return the member of a table, unless a key or a value is wrong."""
     kind, name, is_stored = table.kind, table.name, table.kind in STORED
     if not is_stored and not (re.fullmatch(r"[\w -]+", name) and len(name.encode()) <= NAME_BYTES_MAX):
-        errors.append(OptionError("", f"A name has up to {NAME_BYTES_MAX} bytes of letters, digits, spaces, - and _."))
+        errors.append(
+            OptionError("", f"A name can have up to {NAME_BYTES_MAX} bytes of letters, digits, spaces, - and _.")
+        )
     keys = parameters_of(kind).keys() - {"name"} if is_stored else {*parameters_of(kind), ENVIRONMENT}
     values = known_keys(table.values, keys, errors)
     environment = read_environment(values.pop(ENVIRONMENT, {}), errors)

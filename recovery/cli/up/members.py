@@ -98,7 +98,7 @@ class NamedMembers(Members):
         self._output.flush(self._names[job])
         if not (self._signal or job.is_over):
             cause = f"signal {-code}" if code < 0 else f"exit code {code}"
-            self._output.say(self._names[job], f"Ended with {cause}. Restarting.")
+            self._output.say(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
         """Leave it to `_after`, which names the member."""

@@ -81,7 +81,7 @@ def _check(members: Sequence[Member[Options]], find_mistakes: Callable[[Any], li
 
     def after_death(member: Member[Options], report: Note, _: bytes, cause: str) -> int:
         if cause:
-            _write(report, [f"{member.place}: Its process ended while it started ({cause})."])
+            _write(report, [f"{member.place}: Its process exited during startup ({cause})."])
         return 0
 
     jobs = [Job(partial(check, *pair), partial(after_death, *pair)) for pair in zip(members, reports, strict=True)]
@@ -130,4 +130,6 @@ def _note_others(team: TeamFile) -> None:
             if kind == "limit"
             else suggested(f"{kind} remove", name, **place)
         )
-        print(f"Note: the {kind} {name!r} is not in this file, and stays active. To end it: {command}", file=sys.stderr)
+        print(
+            f"Note: the {kind} {name!r} is not in this file, and stays active. To remove it: {command}", file=sys.stderr
+        )

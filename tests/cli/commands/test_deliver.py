@@ -25,7 +25,7 @@ def test_what_the_receiver_answers(command, receiver_url):
         receiver.accept(f"reply:{first}", payloads[first])
         receiver.accept(f"reply:{second}", "{}")
     sent, dead, see = command.run("deliver", "--to", receiver_url, "--drain").out.splitlines()
-    assert sent == "sent     'a'  The receiver had it already."
+    assert sent == "sent     'a'  The receiver already had it."
     assert dead.startswith("dead     'b'  ")
     assert "different content" in dead
     assert see == f"         See: recovery show {second[:12]}"

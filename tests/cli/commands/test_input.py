@@ -25,7 +25,7 @@ def test_a_file_of_messages_is_read_and_any_other_argument_is_a_text(command):
         ran = command.run("send", "--as", "me", *arguments, stdin=line("c"))
         assert (ran.code, ran.err) == (0, "")
     for name in ("data.json", "missing.jsonl"):
-        assert "is sent as a text" in command.run("send", "--as", "me", name).err
+        assert "is sent as text" in command.run("send", "--as", "me", name).err
     assert command.run("send", "--as", "me", "bad.jsonl").code == 1
     for arguments in (["--file", "missing"], ["--file", "."], ["a.jsonl", "b"], ["fix", "it"], ["x", "--text", "y"]):
         assert command.run("send", "--as", "me", *arguments).code == 2

@@ -16,7 +16,7 @@ def test_failed_tasks_run_again(command):
     (again,) = command.run("retry", "a", "--as", "me", "--why", "mended", "--json").json_lines()
     assert not again["duplicate"]
     assert command.run("retry", "--state", "failed").out.count("retried") == 2
-    assert command.run("list", "--state", "failed").err == "There are no such tasks.\n"
+    assert command.run("list", "--state", "failed").err == "No tasks match.\n"
     assert command.run("work", "--handler", "work_of:ok", "--drain").out == "done     'a'\ndone     'b'\ndone     'c'\n"
     assert "by 'me': mended" in command.run("show", first[:8]).out.replace("\n            ", " ")
     refused = command.run("retry", first)
@@ -53,7 +53,7 @@ def test_filters(command):
     """`list`, `retry` and `cancel` choose tasks in the same way."""
     command.send(line("a-1"), line("a-2", queue="code"), line("b", queue="code"))
     assert command.run("list", "--queue", "code", "--message", "a-", "--since", "1h").out.count("a-") == 1
-    assert command.run("list", "--until", "1h").err == "There are no such tasks.\n"
+    assert command.run("list", "--until", "1h").err == "No tasks match.\n"
     assert command.run("cancel", "--queue", "code", "--dry-run").err == "2 tasks are open.\n"
     assert command.run("cancel", "--queue", "code").out == "cancelled  'b'\ncancelled  'a-2'\n"
     for wrong in (["list", "--since", "soon"], ["retry", "a-1", "--state", "failed"]):

@@ -191,12 +191,12 @@ def test_a_worker_starts_before_its_database(command, private_postgres):
     migrate(url)
     private_postgres.stop()
     worker = command.start("work", "--handler", "work_of:ok", "--once", RECOVERY_URL=url)
-    assert "The next try is in a second" in worker.stderr.readline()
+    assert "Retrying in a second" in worker.stderr.readline()
     private_postgres.start()
     with Queue.open(url, principal="me") as queue:
         queue.send("default", {"n": 1}, message_id="a")
     ran = command.end(worker)
-    assert (ran.code, ran.err.count("The next try is in a second")) == (0, 0)
+    assert (ran.code, ran.err.count("Retrying in a second")) == (0, 0)
 
 
 @on_sqlite

@@ -130,7 +130,7 @@ def test_what_cannot_start_starts_and_stores_nothing(command):
     (command.folder / "crashes.py").write_text("import os; os._exit(0)")
     for text, expected in {
         '[b]\nhandler = "work_of:missing"': "[b] handler: ",
-        '[b]\nhandler = "crashes:run"': "[b]: Its process ended",
+        '[b]\nhandler = "crashes:run"': "[b]: Its process exited",
         '[b]\nprogram = ["./missing"]': "[b] program: ",
         '[b]\nprogram = ["cat"]\nqueue = ""': "[b] queue: ",
         '[b]\nprogram = ["cat"]\nowner = "\\n"': "[b] owner: ",
@@ -201,7 +201,7 @@ def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
         psutil.Process(first.result).children()[0].kill()
         line_with(up.stderr, "alice | A process was killed by signal 9")
         os.kill(first.result, signal.SIGKILL)
-        line_with(up.stderr, "alice | Ended with signal 9. Restarting.")
+        line_with(up.stderr, "alice | Exited with signal 9. Restarting.")
         assert queue.wait(queue.send("default", {}).task_id, 60).result not in (None, first.result)
     up.kill()
     wait_for(lambda: not living(str(file)))

@@ -15,7 +15,7 @@ def test_a_handler_that_cannot_be_loaded(command):
     (command.folder / "broken.py").write_text("def run(:")
     api = Api(command, "up", "--handler", "broken:run")
     error = next(line for line in api.process.stderr if line.startswith("Error"))
-    assert "broken" in error and "The service goes on" in error
+    assert "broken" in error and "The service keeps running" in error
     with Queue.open(command.url) as queue:
         token = queue.create_token("shop", sends_to=["default"])
         task_id = api.call("POST", "/v1/tasks", {"to": "default", "payload": {}}, token)[1]["task"]

@@ -118,7 +118,7 @@ def run(queue: Queue, receiver: Receiver, url: str) -> None:
     step(7, f"agent-a sends {name!r} again, to be sure. It is already stored.", ack.duplicate)
     effects = receiver.effect_count() - effects_before
     step(8, f"In the end there is one result, {result}, and the receiver has it once.", effects == 1)
-    print("\n`recovery show` tells the whole story:\n")
+    print("\n`recovery show` prints the full history:\n")
     print(wrapped(str(queue.explain(ack.task_id)), LABEL_CELLS))
 
 
@@ -146,7 +146,7 @@ def claim_of(worker: subprocess.Popen[bytes], queue: Queue, task_id: str) -> Cla
         if task and task.owner and task.lease_until:
             return Claim(task_id, task.owner, task.fence, task.attempts, {}, task.lease_until, task.deadline)
         time.sleep(0.05)
-    raise Unavailable("The worker has ended before it had a task.")
+    raise Unavailable("The worker exited before it claimed a task.")
 
 
 def add(payload: dict[str, Any], claim: Claim) -> int:

@@ -42,7 +42,7 @@ def migrate(
 ) -> None:
     """Create the tables, or upgrade them to this release."""
     if from_revision is not None and not sql:
-        raise typer.BadParameter("--from needs --sql. An upgrade finds the revision by itself.")
+        raise typer.BadParameter("--from needs --sql. An upgrade detects the revision automatically.")
     if sql:
         statements = migration_sql(url, table_prefix=table_prefix, from_revision=from_revision)
         print(json.dumps({"sql": statements}) if as_json else statements)
@@ -84,7 +84,7 @@ def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
     again.
     """
     recovery.restore(url, file, table_prefix=table_prefix, report=_progress)
-    print(f"{shown(url)} is as it was in {printable(str(file))}.")
+    print(f"{shown(url)} was restored from {printable(str(file))}.")
     with opened(Queue, url, table_prefix) as queue:
         _report_what_is_back(queue)
 
@@ -104,9 +104,9 @@ def restored(*, url: Url, table_prefix: TablePrefix = "") -> None:
 def _report_what_is_back(queue: Queue) -> None:
     """The copy does not know what was done or revoked after it was made."""
     if count := sum(queue.counts().open.values()):
-        again = "What they did after the backup is done again, even with max_attempts=1."
+        again = "Any work they did after the backup will be repeated, even with max_attempts=1."
         print(wrapped(f"Warning: Open tasks: {count}. {again}"), file=sys.stderr)
     if accesses := queue.tokens():
-        print("\nThese tokens are valid now, even if you revoked them after the backup:")
+        print("\nThese tokens are now valid, even if you revoked them after the backup:")
         print("\n".join(token_lines(accesses)))
         print(f"To revoke one: {suggested('token revoke', 'TOKEN')}")

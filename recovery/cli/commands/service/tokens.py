@@ -44,7 +44,7 @@ def create(
     once. Only its hash is stored.
     """
     if not (send or work or operate or answer):
-        raise typer.BadParameter("Say what the token allows: --send QUEUE, --work QUEUE, --answer or --operate.")
+        raise typer.BadParameter("Give the token a permission: --send QUEUE, --work QUEUE, --answer or --operate.")
     rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer, "rate": rate}
     with opened(Queue, url, table_prefix) as queue:
         print(queue.create_token(name, operates=operate, expires_in=age(expires) if expires else None, **rights))

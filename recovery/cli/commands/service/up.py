@@ -84,7 +84,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
         raise mistakes[0]
     # The handler is not checked: other machines rely on the service, and it may get repaired.
     members = [Member[Options]("serve", service, is_essential=True), *workers]
-    return Members(members, "The service goes on, and the workers start again soon.").run()
+    return Members(members, "The service keeps running, and the workers will restart shortly.").run()
 
 
 def _work_options(context: Any, service: ServeOptions) -> WorkOptions:

@@ -186,7 +186,7 @@ def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
         if not queue.remove_webhook(name):
             print_error(f"There is no webhook {name!r}. See: {suggested('webhook list')}")
             raise typer.Exit(1)
-    print(f"The webhook {name!r} is removed.")
+    print(f"The webhook {name!r} was removed.")
 
 
 def _task_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
