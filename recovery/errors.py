@@ -15,6 +15,9 @@ from recovery.compat.deprecation import warn
 class RecoveryError(Exception):
     """The base class of all errors of recovery."""
 
+    default_text = "The base class of all errors of recovery."
+    """The text of an error that is raised without one. It is not the docstring, which `python -OO` strips."""
+
     retryable = False
     """True if the same call may succeed a little later."""
 
@@ -23,8 +26,8 @@ class RecoveryError(Exception):
 
     @classmethod
     def default_sentence(cls) -> str:
-        """The first paragraph of the class's docstring."""
-        return " ".join((cls.__doc__ or "").split("\n\n")[0].split())
+        """Return the text of the class, which quotes neither the database nor the caller."""
+        return cls.default_text
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Pickled without calling __init__, which takes other arguments than `args` in most classes.
@@ -41,6 +44,8 @@ class InvalidEnvelope(RecoveryError, ValueError):
     `field` is the name of the argument, `limit` the limit that it breaks, if there is one.
     """
 
+    default_text = "An argument breaks a rule of the contract. Nothing was changed."
+
     def __init__(self, sentence: str | None = None, *, field: str = "", limit: object = None) -> None:
         super().__init__(sentence)
         self.field = field
@@ -50,12 +55,16 @@ class InvalidEnvelope(RecoveryError, ValueError):
 class Unauthorized(RecoveryError, ValueError):
     """The principal may not do this. Nothing was changed."""
 
+    default_text = "The principal may not do this. Nothing was changed."
+
 
 class PayloadCollision(RecoveryError, ValueError):
     """Another message or reply is stored under the same id. Nothing was changed.
 
     `identity` is the message id or the reply id.
     """
+
+    default_text = "Another message or reply is stored under the same id. Nothing was changed."
 
     def __init__(self, identity: str, remedy: str = "Use a new id for new content.") -> None:
         super().__init__(f"{identity!r} is already stored with different content. Nothing was changed. {remedy}")
@@ -67,6 +76,8 @@ class Fenced(RecoveryError):
 
     `identity` is the task id or the reply id, `fence` the fence of the claim, `reason` why it is not valid.
     """
+
+    default_text = "The claim is no longer valid. Nothing was changed."
 
     def __init__(self, identity: str, fence: object, reason: str, subject: str | None = None) -> None:
         super().__init__(f"The claim on {subject or identity} is no longer valid: {reason}. Nothing was changed.")
@@ -86,6 +97,8 @@ class NotFound(RecoveryError):
     `matches` has up to 10 task ids, if there are several.
     """
 
+    default_text = "No task has this id, or several do. Nothing was changed."
+
     def __init__(self, identity: object, matches: Sequence[str] = ()) -> None:
         if matches:
             sentence = (
@@ -100,12 +113,18 @@ class NotFound(RecoveryError):
 class WrongState(RecoveryError):
     """The task is in a state that does not allow this. Nothing was changed."""
 
+    default_text = "The task is in a state that does not allow this. Nothing was changed."
+
 
 class CallFailed(RecoveryError):
     """A call, question or wait for an event has ended, and is not done. Uncaught, this fails the task at once.
 
     `task_id`, `state` and `reason` are those of the call, and `step` is the number of its step.
     """
+
+    default_text = (
+        "A call, question or wait for an event has ended, and is not done. Uncaught, this fails the task at once."
+    )
 
     def __init__(
         self,
@@ -127,6 +146,8 @@ class BatchFailed(RecoveryError):
     `acks` are the answers for the messages before it, `index` is its position from 0, `cause` its error.
     """
 
+    default_text = "A message of a batch was refused. Those before it are stored."
+
     def __init__(self, acks: Sequence[Any], index: int, cause: Exception) -> None:
         super().__init__(
             f"Message {index} of the batch was refused ({type(cause).__name__}). The {len(acks)} before it are stored. "
@@ -140,11 +161,16 @@ class BatchFailed(RecoveryError):
 class Busy(RecoveryError):
     """The database was busy for too long. Nothing was changed. Call again."""
 
+    default_text = "The database was busy for too long. Nothing was changed. Call again."
     retryable = True
 
 
 class RateLimited(Busy):
     """A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."""
+
+    default_text = (
+        "A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."
+    )
 
     def __init__(self, rate: str, retry_after_seconds: int) -> None:
         super().__init__(f"The rate of {rate} is used up. Nothing was stored. Send again in {retry_after_seconds} s.")
@@ -155,32 +181,46 @@ class RateLimited(Busy):
 class Unavailable(RecoveryError):
     """The database cannot be reached, or has no room. Nothing was changed. Call again later."""
 
+    default_text = "The database cannot be reached, or has no room. Nothing was changed. Call again later."
     retryable = True
 
 
 class CommitUnknown(RecoveryError):
     """The connection was lost during COMMIT. The change is either stored or not: look before you call again."""
 
+    default_text = (
+        "The connection was lost during COMMIT. The change is either stored or not: look before you call again."
+    )
+
 
 class ReadOnly(RecoveryError):
     """The database can only be read: it is a standby, or the role or the file is read-only."""
+
+    default_text = "The database can only be read: it is a standby, or the role or the file is read-only."
 
 
 class SchemaMismatch(RecoveryError):
     """The tables are missing, or were made by another release. Run `recovery migrate`."""
 
+    default_text = "The tables are missing, or were made by another release. Run `recovery migrate`."
+
 
 class Misconfigured(RecoveryError, ValueError):
     """The URL, driver, connection or setting cannot be used."""
+
+    default_text = "The URL, driver, connection or setting cannot be used."
 
 
 class StatementFailed(RecoveryError):
     """The database refused a statement, for example because of a trigger. Nothing was changed."""
 
+    default_text = "The database refused a statement, for example because of a trigger. Nothing was changed."
+
 
 class Overloaded(RecoveryError):
     """Deprecated: nothing raises this. A database that has too much to do raises Busy."""
 
+    default_text = "Deprecated: nothing raises this. A database that has too much to do raises Busy."
     retryable = True
 
 

@@ -19,6 +19,8 @@ from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind
 class StepRefused(InvalidEnvelope):
     """A step breaks a limit or is out of order. Nothing of it was written."""
 
+    default_text = "A step breaks a limit or is out of order. Nothing of it was written."
+
 
 def limit_reached(problem: str, setting: str, limit: int) -> StepRefused:
     """Return the error for a step that breaks the limit of a setting."""
