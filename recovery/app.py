@@ -119,10 +119,10 @@ class _DecoratorGivingBoth(Protocol):
 
 
 class App:
-    """Handlers and task functions. Run it with `recovery work --app MODULE:NAME`, or with `Worker(queue, app)`.
+    """A registry of handlers and task functions. Run it with `recovery work --app MODULE:NAME` or `Worker(queue, app)`.
 
-    `session` makes the sessions of the functions that ask for one with `session=True`. It is a `sessionmaker`,
-    `async_sessionmaker` or `scoped_session` on the queue's database, and you can also assign it later.
+    `session` is the session factory for task functions that declare `session=True`: a `sessionmaker`,
+    `async_sessionmaker` or `scoped_session` bound to the queue's database. You can also assign `app.session` later.
     """
 
     def __init__(self, *, session: SessionFactory | None = None) -> None:
@@ -147,10 +147,15 @@ class App:
     ) -> Callable[[F], F]:
         """Register the decorated function as the handler of a queue. Raises Misconfigured.
 
-        Each process runs up to `slots` of its tasks at once. It pauses the queue after `pause_after` tasks have failed
-        in a row, or never if that is 0. What you leave out comes from the worker's options. If the first parameter is
-        annotated with a pydantic model or a dataclass, the payload is validated and converted. With `approval`, each
-        task first needs a yes from that person, which counts for `approval_valid_seconds`.
+        If the handler's first parameter is annotated with a pydantic model or a dataclass, the payload is validated and
+        converted to that type. Options that you omit default to those of the worker.
+
+        - `slots`: how many of the queue's tasks each worker process runs concurrently.
+        - `timeout_seconds`: how long an attempt may run before it is interrupted.
+        - `backoff`: how long to wait after a failed attempt.
+        - `pause_after`: the worker pauses the queue after this many tasks fail in a row. 0 means never.
+        - `approval`: the person who must approve each task before it runs.
+        - `approval_valid_seconds`: how long an approval remains valid.
         """
         if not is_text_key(queue):
             raise Misconfigured('Name the queue of the handler, in 1 to 128 bytes: @app.handler("mail")')
@@ -208,17 +213,24 @@ class App:
         approval_valid_seconds: Duration | None = None,
         **unknown: object,
     ) -> Any:
-        """Register the decorated function, plain or async, as a task function of a queue. Raises Misconfigured.
+        """Register the decorated function, plain or async, as a task function. Raises Misconfigured.
 
-        Send `function.message(...)` to have a worker call it. Tasks name it by `name`, by default its own without the
-        module; `aliases` are former names. An exception of the classes in `permanent` fails a task at once. With
-        `cron`, workers keep a schedule that calls it without arguments, by the times of `zone`. With `claim`, its first
-        parameter gets the Claim. With `steps`, its first or next one gets what a handler gets as `task`.
-        `approval` and `approval_valid_seconds` mean the same as in `handler`. `max_attempts`, `priority`, `expires_in`
-        and `reply_to` are the defaults of its messages.
+        To have a worker call the function, send its message: `queue.send(export.message(user_id=7))`.
 
-        With `session=True`, its first or next parameter gets a session from the App's factory, and the worker commits
-        its changes together with the end of the task. `session` can also be a factory for this function alone.
+        - `name`: identifies the function in messages. The default is its own name, without the module.
+        - `aliases`: former names, so that tasks sent before a rename still run.
+        - `max_attempts`, `priority`, `expires_in`, `reply_to`: the defaults for its messages.
+        - `permanent`: exception classes that fail the task without further attempts.
+        - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
+        - `timeout_seconds`, `backoff`, `approval`, `approval_valid_seconds`: as in `handler`.
+
+        Three options make the worker pass an argument ahead of those in the message. The claim comes first, and `steps`
+        cannot be combined with `session`.
+
+        - `claim=True` passes the `Claim`.
+        - `steps=True` passes the `Steps` object, which a handler receives as `task`.
+        - `session=True` passes a session from the App's factory. The worker commits the session's changes in the
+          transaction that finishes the task. To use another factory for this function, pass it instead of True.
         """
         for option in unknown:
             names = ", ".join([*TaskOptions.__annotations__, "claim", "session", "steps"])
@@ -264,9 +276,9 @@ class App:
         approval: str | None = None,
         approval_valid_seconds: Duration | None = None,
     ) -> None:
-        """Set what the task functions of a queue share. The options mean the same as in `handler`.
+        """Set the options that all task functions of a queue share. They mean the same as in `handler`.
 
-        A function's own approval comes first. A later call that names no approval keeps the earlier one.
+        A function's own `approval` takes precedence. Calling this again without `approval` keeps the earlier value.
         """
         check_guard(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
@@ -296,9 +308,11 @@ class App:
     def around(self, function: A, *, name: str | None = None) -> A:
         """Register a function that returns a context manager, such as Flask's `app_context`. Raises Misconfigured.
 
-        It is entered for each attempt, in the thread or asyncio task of the handler. The first one is the outermost.
-        An async context manager needs async handlers. With a `name`, it replaces the earlier one of that name: use
-        that in an application factory, which tests call many times.
+        The worker enters the context for each attempt, in the handler's thread or asyncio task. The context that was
+        registered first is the outermost. An async context manager requires async handlers.
+
+        Registering the same `name` again replaces the earlier function. Use a name in an application factory that tests
+        call repeatedly.
         """
         try:
             signature_of(function).bind()
@@ -322,9 +336,9 @@ class App:
         return function
 
     def on_failure(self, function: F) -> F:
-        """Register `function(error, claim)`, plain or async, which is called when an attempt fails.
+        """Register `function(error, claim)`, plain or async, to be called when an attempt fails.
 
-        `claim.is_final` says whether the task has failed for good.
+        `claim.is_final` is True if the task has failed and will not be attempted again.
         """
         try:
             signature_of(function).bind(None, None)
@@ -334,7 +348,7 @@ class App:
         return function
 
     def report_to_sentry(self) -> None:
-        """Send each failure to Sentry, with the scope of its own attempt. Call `sentry_sdk.init` yourself."""
+        """Report each failed attempt to Sentry, in a scope of its own. You must call `sentry_sdk.init` yourself."""
         try:
             from recovery.integrations import sentry
         except ImportError as error:

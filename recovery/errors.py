@@ -13,7 +13,7 @@ from recovery.compat.deprecation import warn
 
 
 class RecoveryError(Exception):
-    """The base class of all errors of recovery."""
+    """The base class of all errors that recovery raises."""
 
     default_text = "The base class of all errors of recovery."
     """The text of an error that is raised without one. It is not the docstring, which `python -OO` strips."""
@@ -39,9 +39,9 @@ def _unpickled(kind: type[RecoveryError], args: tuple[Any, ...]) -> RecoveryErro
 
 
 class InvalidEnvelope(RecoveryError, ValueError):
-    """An argument breaks a rule of the contract. Nothing was changed.
+    """An argument is invalid. Nothing was changed.
 
-    `field` is the name of the argument, `limit` the limit that it breaks, if there is one.
+    `field` is the name of the argument. `limit` is the limit that it exceeds, if any.
     """
 
     default_text = "An argument breaks a rule of the contract. Nothing was changed."
@@ -53,13 +53,13 @@ class InvalidEnvelope(RecoveryError, ValueError):
 
 
 class Unauthorized(RecoveryError, ValueError):
-    """The principal may not do this. Nothing was changed."""
+    """The principal is not allowed to do this. Nothing was changed."""
 
     default_text = "The principal may not do this. Nothing was changed."
 
 
 class PayloadCollision(RecoveryError, ValueError):
-    """Another message or reply is stored under the same id. Nothing was changed.
+    """A different message or reply is already stored under the same id. Nothing was changed.
 
     `identity` is the message id or the reply id.
     """
@@ -72,9 +72,10 @@ class PayloadCollision(RecoveryError, ValueError):
 
 
 class Fenced(RecoveryError):
-    """The claim is no longer valid. Nothing was changed.
+    """The claim is no longer valid, for example because another worker has claimed the task. Nothing was changed.
 
-    `identity` is the task id or the reply id, `fence` the fence of the claim, `reason` why it is not valid.
+    `identity` is the task id or the reply id, and `fence` is the claim's fencing token. `reason` says why the claim is
+    invalid.
     """
 
     default_text = "The claim is no longer valid. Nothing was changed."
@@ -92,9 +93,9 @@ class Fenced(RecoveryError):
 
 
 class NotFound(RecoveryError):
-    """No task has this id, or several do. Nothing was changed.
+    """The id matches no task, or more than one. Nothing was changed.
 
-    `matches` has up to 10 task ids, if there are several.
+    If the id is ambiguous, `matches` lists up to 10 of the matching task ids.
     """
 
     default_text = "No task has this id, or several do. Nothing was changed."
@@ -111,15 +112,16 @@ class NotFound(RecoveryError):
 
 
 class WrongState(RecoveryError):
-    """The task is in a state that does not allow this. Nothing was changed."""
+    """The task's current state does not allow this operation. Nothing was changed."""
 
     default_text = "The task is in a state that does not allow this. Nothing was changed."
 
 
 class CallFailed(RecoveryError):
-    """A call, question or wait for an event has ended, and is not done. Uncaught, this fails the task at once.
+    """A call, a question or a wait for an event ended without a result.
 
-    `task_id`, `state` and `reason` are those of the call, and `step` is the number of its step.
+    If the handler does not catch this error, its task fails without further attempts. `task_id`, `state` and `reason`
+    describe the call, and `step` is its step number.
     """
 
     default_text = (
@@ -141,9 +143,10 @@ class CallFailed(RecoveryError):
 
 
 class BatchFailed(RecoveryError):
-    """A message of a batch was refused. Those before it are stored.
+    """A message in a batch was refused. The messages before it are stored.
 
-    `acks` are the answers for the messages before it, `index` is its position from 0, `cause` its error.
+    `acks` has the acknowledgements of the stored messages. `index` is the zero-based position of the refused message,
+    and `cause` is its error.
     """
 
     default_text = "A message of a batch was refused. Those before it are stored."
@@ -159,14 +162,14 @@ class BatchFailed(RecoveryError):
 
 
 class Busy(RecoveryError):
-    """The database was busy for too long. Nothing was changed. Call again."""
+    """No lock or connection became available within `busy_seconds`. Nothing was changed, so it is safe to retry."""
 
     default_text = "The database was busy for too long. Nothing was changed. Call again."
     retryable = True
 
 
 class RateLimited(Busy):
-    """A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."""
+    """A token or a webhook has exceeded its rate limit. Nothing was stored. Retry after `retry_after_seconds`."""
 
     default_text = (
         "A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."
@@ -179,14 +182,14 @@ class RateLimited(Busy):
 
 
 class Unavailable(RecoveryError):
-    """The database cannot be reached, or has no room. Nothing was changed. Call again later."""
+    """The database cannot be reached, or is out of resources such as disk space. Nothing was changed. Retry later."""
 
     default_text = "The database cannot be reached, or has no room. Nothing was changed. Call again later."
     retryable = True
 
 
 class CommitUnknown(RecoveryError):
-    """The connection was lost during COMMIT. The change is either stored or not: look before you call again."""
+    """The connection was lost during COMMIT, so the change may or may not be stored. Check before you retry."""
 
     default_text = (
         "The connection was lost during COMMIT. The change is either stored or not: look before you call again."
@@ -194,13 +197,13 @@ class CommitUnknown(RecoveryError):
 
 
 class ReadOnly(RecoveryError):
-    """The database can only be read: it is a standby, or the role or the file is read-only."""
+    """The database is read-only: the server is a standby, or the role or the file does not allow writes."""
 
     default_text = "The database can only be read: it is a standby, or the role or the file is read-only."
 
 
 class SchemaMismatch(RecoveryError):
-    """The tables are missing, or were made by another release. Run `recovery migrate`."""
+    """The tables are missing, or belong to an incompatible release. Run `recovery migrate`."""
 
     default_text = "The tables are missing, or were made by another release. Run `recovery migrate`."
 
@@ -218,7 +221,7 @@ class StatementFailed(RecoveryError):
 
 
 class Overloaded(RecoveryError):
-    """Deprecated: nothing raises this. A database that has too much to do raises Busy."""
+    """Deprecated: this is never raised. An overloaded database raises Busy."""
 
     default_text = "Deprecated: nothing raises this. A database that has too much to do raises Busy."
     retryable = True

@@ -64,7 +64,7 @@ _IMPORT_PATH: Final = re.compile(r"{0}:{0}".format(r"(?!\d)\w+(\.(?!\d)\w+)*"))
 
 @dataclass(frozen=True)
 class Finish:
-    """A handler may return this instead of its result, to send messages that follow from the task."""
+    """Return this from a handler to finish the task with `result` and send the follow-up messages in `then`."""
 
     result: Any
     then: Sequence[Message] = ()
@@ -110,49 +110,53 @@ def __getattr__(name: str) -> Claim | None:
 
 
 def current_claim() -> Claim | None:
-    """Return the claim on the task that this code works on, or None outside a task.
+    """Return the claim on the current task, or None outside a task.
 
-    It is kept in a context variable. So a thread that a handler starts has it only with a copy of the handler's
-    context, as `asyncio.to_thread` makes one.
+    The claim is kept in a context variable. A thread that the handler starts sees it only if the thread runs in a copy
+    of the handler's context, as with `asyncio.to_thread`.
     """
     attempt = current.get()
     return None if attempt is None else attempt.handlers_claim
 
 
 def should_stop() -> bool:
-    """Whether the handler that asks should end: its worker stops, its claim was lost, or it took too long."""
+    """Whether the handler should stop: the worker is shutting down, or the attempt lost its claim or timed out."""
     attempt = current.get() or only_attempt
     return attempt.should_stop() if attempt is not None else must_end is not None and must_end()
 
 
 def raise_if_interrupted() -> None:
-    """Raise Stopped if the handler must end now. Call it in long loops: nothing else can interrupt a thread."""
+    """Raise Stopped if the handler must stop now. Call this in long loops: nothing else can interrupt a thread."""
     attempt = current.get()
     if attempt is not None and attempt.take_interruption():
         raise Stopped
 
 
 def progress(text: str, fraction: float | None = None) -> None:
-    """Say how far the handler is, in place of what it said before. `fraction` is from 0 to 1.
+    """Report the handler's progress, replacing the previous report. `fraction` is from 0 to 1.
 
-    This only writes to memory: the worker stores it within about two seconds. Outside a worker, it does nothing.
+    This only writes to memory, and the worker stores the report within about two seconds. Outside a worker, it does
+    nothing.
     """
     line, fraction = checked_progress(text, fraction)
     _report(lambda before: replace(before, progress=line, fraction=fraction))
 
 
 def log(text: object, *, end: str = "\n") -> None:
-    """Add a line to the task's output, for `recovery logs`. It is stored like `progress`."""
+    """Append a line to the task's output, which `recovery logs` shows. It is stored in the same way as `progress`."""
     added = f"{text}{end}"
     _report(lambda before: replace(before, output=storable_end(before.output + added), end=before.end + len(added)))
 
 
 def report_cost(usd: float | Decimal) -> None:
-    """Add to what this run has cost, in US dollars. It counts against the budget of the request, however the run ends.
+    """Add `usd` US dollars to the cost of this run. It counts against the request's budget even if the run fails.
 
-    With steps, call it inside `once`: the code around them runs again after each wait. This only writes to memory, and
-    the worker stores it within a second. Outside a worker, it does nothing. Raises InvalidEnvelope for an amount that
-    is negative or not finite. A handler's own thread needs a copy of its context, or the worker may only warn.
+    This only writes to memory, and the worker stores the amount within a second. Outside a worker, it does nothing.
+    Raises InvalidEnvelope if the amount is negative or not finite.
+
+    In a handler with steps, call this inside `once`, because the code between steps runs again after each wait. A
+    thread that the handler starts needs a copy of the handler's context. Without one, the worker may log a warning
+    instead of counting the cost.
     """
     amount = checked_usd(usd, "usd")
     attempt = current.get() or only_attempt
@@ -181,10 +185,10 @@ class Later(Exception):
 
 
 class Retry(Exception):
-    """Raise this in a handler to fail the attempt, and to wait `seconds` in place of the backoff.
+    """Raise this in a handler to fail the attempt and wait `seconds`, instead of the backoff, before the next one.
 
-    Unlike `Later`, it uses up an attempt, so the task fails once none is left. Raise it `from` the error that made
-    the attempt fail, and the task's reason names that error too.
+    Unlike `Later`, it uses up an attempt, so the task fails when none is left. To include the original error in the
+    task's reason, write `raise Retry(30) from error`.
     """
 
     def __init__(self, seconds: Duration, why: str = "its handler asked for another attempt") -> None:
@@ -196,9 +200,9 @@ class Retry(Exception):
 
 
 class Failed(Exception):
-    """The attempt has failed for a reason that is no mistake in a handler: no traceback is printed.
+    """Raise this to fail an attempt without a traceback, when the cause is not a bug in the handler.
 
-    The reason is stored with the task; only its first part, `summary`, is printed.
+    Both `summary` and `details` are stored as the task's reason, but only `summary` is logged.
     """
 
     def __init__(self, summary: str, details: str = "", *, retryable: bool = True) -> None:
@@ -208,10 +212,11 @@ class Failed(Exception):
 
 
 class Postponed(Exception):
-    """Raise this if no task of the queue can be done now. The task is released, and the worker pauses the queue.
+    """Raise this if none of the queue's tasks can run now. The worker releases the task and pauses the queue.
 
-    The pause lasts for `seconds`, by default a minute. `began=False` says that the task's work has not begun.
-    With `everywhere=True`, no other worker starts a task of this queue either, for that time or at most an hour.
+    The pause lasts `seconds`, by default one minute. Pass `began=False` if the handler has not started on the task.
+    With `everywhere=True`, all other workers also stop starting the queue's tasks, for the same time but at most an
+    hour.
     """
 
     seconds: float | None = None
@@ -227,15 +232,15 @@ class Postponed(Exception):
 
 
 class Permanent(Exception):
-    """Raise this in a handler if another attempt would fail in the same way. The task then fails at once."""
+    """Raise this in a handler to fail the task without further attempts, because they would fail in the same way."""
 
 
 class Stopped(KeyboardInterrupt):
-    """Raised in a handler that must end now. `except Exception` does not catch it."""
+    """Raised in a handler that must stop now. `except Exception` does not catch it."""
 
 
 class Suspended(BaseException):
-    """Raised by a step that ends the run. Let it pass: `except Exception` does not catch it."""
+    """Raised by a step to end the handler's current run. Let it propagate. `except Exception` does not catch it."""
 
 
 def load(name: str) -> Handler:

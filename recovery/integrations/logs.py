@@ -23,9 +23,9 @@ def task_fields(claim: Claim | None) -> dict[str, Any]:
 
 
 class TaskLogFilter(logging.Filter):
-    """Adds `task_id`, `function`, `queue` and `attempt` to each record, for a format such as `%(task_id)s`.
+    """Adds `task_id`, `function`, `queue` and `attempt` to each log record, for use in a format such as `%(task_id)s`.
 
-    Add it to a handler of `logging`. Outside a task, the four are None. A record keeps the values that it has already.
+    Add it to a `logging.Handler`. Outside a task, all four are None. Values already on a record are not overwritten.
     """
 
     def __init__(self) -> None:

@@ -75,7 +75,7 @@ _CODE_ATTRIBUTES: Final = ("__code__", "__defaults__", "__kwdefaults__", "__glob
 
 
 class TaskFunction(Generic[C, P, R]):
-    """What `@app.task` returns. Calling it is a plain call. To have a worker call it, send its `message`."""
+    """A function decorated with `@app.task`. Calling it runs it directly. To run it in a worker, send its `message`."""
 
     def __init__(
         self,
@@ -87,7 +87,10 @@ class TaskFunction(Generic[C, P, R]):
         filled_count: int,
         defaults: MessageOptions | None = None,
     ) -> None:
-        """Use `App.task`. The worker fills in the first `filled_count` parameters. Its messages get the `defaults`."""
+        """Do not create this yourself: use `App.task`.
+
+        The worker supplies the first `filled_count` arguments. `defaults` are the default options of the messages.
+        """
         update_wrapper(self, function, updated=())
         self.function, self.queue, self.max_attempts = function, queue, max_attempts
         self._filled_count = filled_count
@@ -119,16 +122,17 @@ class TaskFunction(Generic[C, P, R]):
         return self.function(*args, **kwargs)
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """Return the message that makes a worker call the function with these arguments. Nothing is sent yet.
+        """Return a message that asks a worker to call the function with these arguments. This does not send it.
 
-        Raises InvalidEnvelope for arguments that the function does not take, or that would not arrive equal.
+        Raises InvalidEnvelope if the arguments do not match the function's signature, or would not survive the round
+        trip through JSON unchanged.
         """
         return self.using().message(*args, **kwargs)
 
     def using(self, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
         """Set options of `Queue.send` for a message: `export.using(delay=60, key="7").message(user_id=7)`.
 
-        Raises InvalidEnvelope for an option that does not exist.
+        Raises InvalidEnvelope for an unknown option.
         """
         _check_options(options)
         return MessageMaker(self._payload, self.queue, self._defaults | replacing_alternatives(options))

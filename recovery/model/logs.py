@@ -18,7 +18,7 @@ CUT_MARK: Final = "…"
 class Log:
     """A task's latest progress and the last 16,000 characters of its output, as stored at the time `at`.
 
-    `fraction` is from 0 to 1. `end` counts all characters that were reported, including those that are gone.
+    `fraction` is from 0 to 1. `end` is the total number of characters logged, including those that were discarded.
     """
 
     progress: str | None = field(default=None, repr=False)

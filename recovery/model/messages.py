@@ -73,21 +73,27 @@ def function_of(payload: object) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """A message that asks for work. It is checked when it is received.
+    """A message that requests a task. It is validated when it is received, not when it is created.
 
-    `payload` is a JSON object. Times are seconds since the epoch, or a datetime with a time zone. The task expires at
-    its `deadline`, or `expires_in` seconds after it can be claimed (by default 7 days). It can be claimed after `delay`
-    seconds, or at `run_at`. The reply goes to `reply_to`, and `None` asks for no reply. `traceparent` names the span
-    that sends it (W3C Trace Context): by default, the current one of OpenTelemetry.
+    Times are seconds since the epoch, or datetimes with a time zone.
 
-    Tasks of a queue with the same `key` run one at a time, in order. If one of the sender's is already blocked,
-    `if_open="skip"` cancels the new task, and `"replace"` the blocked ones. `"unique"` cancels the new task if the
-    sender has any open one, even a running one. `"debounce"` cancels the sender's tasks that have not begun, so that
-    only the last of a burst runs: after its `delay`, and at the latest ten such delays after the first.
+    - `payload`: a JSON object.
+    - `delay` or `run_at`: the task becomes claimable after this many seconds, or at this time.
+    - `expires_in` or `deadline`: the task expires this many seconds after it becomes claimable (by default 7 days), or
+      at this time.
+    - `reply_to`: who receives the reply. With `None`, there is no reply.
+    - `traceparent`: the sending span, in W3C Trace Context format. The default is the current OpenTelemetry span.
+    - `key`: tasks with the same queue and key run one at a time, in order.
+    - `budget_usd`: once the task and its descendants have cost this many US dollars, no further run starts.
+    - `title`: a one-line label of up to 200 characters. A duplicate message does not change it.
 
-    Once the runs of the task, and of all tasks below it, have cost `budget_usd` US dollars, no further one begins.
+    `if_open` decides what happens if the same sender already has an open task with this key:
 
-    `title` is one line of up to 200 characters that names the task for people. A duplicate keeps the first one.
+    - `"skip"` cancels the new task if one of the sender's tasks is already blocked, waiting for the key.
+    - `"replace"` cancels the sender's blocked tasks instead.
+    - `"unique"` cancels the new task if the sender has any open task with the key, even a running one.
+    - `"debounce"` cancels the sender's tasks that have not started, so that only the last of a burst runs. With
+      `delay=60`, it becomes claimable 60 seconds after the last message, but at most 600 (ten delays) after the first.
     """
 
     message_id: str
@@ -112,10 +118,10 @@ class Envelope:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message for `send` or `send_all`, for a call, or for `finish(claim, result, then=[Message("a", {…})])`.
+    """A message for `send`, `send_all`, a call, or `finish(claim, result, then=[Message("a", {…})])`.
 
-    The fields are those of `Queue.send`. In `then` it has no `message_id`, and by default its reply goes to whoever
-    gets that of the task.
+    The fields are the arguments of `Queue.send`. A message in `then` must not have a `message_id`. By default, its
+    reply goes to the same recipient as the reply of the finished task.
     """
 
     to: str
@@ -138,7 +144,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class AuthContext:
-    """The principal that the calling program has authenticated. Never take it from the request itself."""
+    """The principal that your program has authenticated. Never use a name that the request merely claims."""
 
     principal: str
 
@@ -149,7 +155,7 @@ Actor = str | AuthContext | None
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The message is stored. This says nothing about the work."""
+    """Confirms that a message is stored. It does not mean that the task has run."""
 
     ack: str
     task_id: str
@@ -158,7 +164,7 @@ class Ack:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Retried(Ack):
-    """The `Ack` of a retry, and equal to it. `warnings` say what the retry may repeat or leave out."""
+    """The `Ack` of a retry. It compares equal to a plain `Ack`. `warnings` lists what the retry may repeat or skip."""
 
     warnings: tuple[str, ...] = field(default=(), repr=False)
 
@@ -180,10 +186,11 @@ NO_RESULT: Final = NoResult.NO_RESULT
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """A case is settled. `task_id` is the task that has the result, or the one that was closed.
+    """The outcome of `resolve`. `task_id` is the task that now has the result, or the task that was closed.
 
-    After a call's result, `request` is the retry of its request, with `warnings`. That is None while `failed_calls`,
-    the ids of the other calls that the request has failed for, is not empty, and if the request was cancelled.
+    If you supplied the result of a call, its request is retried: `request` is the id of that retry, and `warnings`
+    lists its warnings. `request` is None if the request was cancelled, or if other failed calls must be resolved first.
+    `failed_calls` has their ids.
     """
 
     task_id: str
@@ -195,9 +202,10 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """The yes under which a task runs: who gave it, when (in seconds since the epoch), and the id of the question.
+    """The approval that authorized a task.
 
-    `comment` is what the person wrote beside it.
+    `by` is the approver, `at` is the time in seconds since the epoch, and `question` is the id of the question.
+    `comment` is the approver's comment, if any.
     """
 
     by: str
@@ -210,10 +218,12 @@ class Approval:
 class Claim:
     """A worker's right to work on one task until `lease_until`. Pass it to renew, resume, finish, fail and release.
 
-    `fence` is the number of the claim. Each later claim of the task has a higher one. `checkpoint` is what earlier
-    attempts have stored with `Queue.checkpoint`. `approval` is set by a worker that insists on one.
-    `budget_usd` is the budget of the task's request. `has_default_attempts` says that the sender gave no
-    `max_attempts`. `is_final` is set only for `App.on_failure`, if the task has failed for good.
+    - `fence`: the fencing token. Each later claim on the task has a higher one.
+    - `checkpoint`: the value that an earlier attempt stored with `Queue.checkpoint`.
+    - `budget_usd`: the budget of the task's request.
+    - `approval`: set if the worker requires an approval for the task.
+    - `has_default_attempts`: True if the sender did not set `max_attempts`.
+    - `is_final`: True only in an `App.on_failure` hook, if the task will not be attempted again.
     """
 
     task_id: str
@@ -239,7 +249,7 @@ class Claim:
 
     @property
     def is_last_attempt(self) -> bool:
-        """Whether the task has no attempt left after this one. Always False from a service that is too old to say."""
+        """Whether this is the task's last attempt. Always False if the service is too old to report `max_attempts`."""
         return 0 < self.max_attempts <= self.attempt
 
     @property
@@ -249,7 +259,7 @@ class Claim:
 
     @property
     def idempotency_key(self) -> str:
-        """The id of the message's first task, for other systems. Unlike `task_id`, it is the same after `retry`."""
+        """An idempotency key for other systems: the id of the message's first task. It stays the same after `retry`."""
         return canonical.task_id(self.sender, self.message_id)
 
 
@@ -268,7 +278,7 @@ class Delivery:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What became of one item of a batch: the new state, or the error that this item alone raised."""
+    """The outcome of one item in a batch: its new state, or the error that this item raised."""
 
     identity: str
     state: str | None
@@ -282,7 +292,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Dispatched:
-    """What became of one delivery: the reply's new state, and whether the receiver already had it."""
+    """The outcome of one delivery: the reply's new state, and whether the receiver already had the reply."""
 
     reply_id: str
     state: str
@@ -291,7 +301,7 @@ class Dispatched:
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """A receiver's confirmation that it has stored a reply, now or (`duplicate`) earlier."""
+    """A receiver's confirmation that it has stored a reply. `duplicate` is True if it already had the reply."""
 
     ack: str
     reply_id: str
@@ -300,17 +310,18 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A task as it is stored. Times are seconds since the epoch. `owner` is the worker that claimed it last.
+    """A task as it is stored. Times are seconds since the epoch.
 
-    `retry_of` and `retried_as` are the ids of the task that it retries, and of the task that retries it. `parent` is
-    the task from which it was sent, `root` the first task of the chain. `caller` is the task that waits for this call
-    or question. The `owner` of a question is who has answered it. `resolved_at` is when a person closed the task, or
-    gave it its result.
-
-    `budget_usd` is the budget of its request. `cost_usd` is what its own runs have reported, and `unknown_cost_runs`
-    counts those runs of agents that have reported nothing.
-
-    `started_at` is when its latest attempt began. `progress` and `fraction` are the latest that it has reported.
+    - `owner`: the worker that claimed the task last. For a question, the person who answered it.
+    - `retry_of`, `retried_as`: the ids of the task that this one retries, and of the task that retries this one.
+    - `parent`, `root`: the task that sent this one, and the first task of the chain.
+    - `caller`: the task that waits for this call or question.
+    - `resolved_at`: when a person closed the task or supplied its result.
+    - `budget_usd`: the budget of the task's request.
+    - `cost_usd`: the total cost that the task's own runs have reported.
+    - `unknown_cost_runs`: the number of its agent runs that reported no cost.
+    - `started_at`: when the latest attempt began.
+    - `progress`, `fraction`: the latest progress report.
     """
 
     task_id: str
@@ -358,18 +369,18 @@ class Task:
 
     @property
     def is_question(self) -> bool:
-        """Whether this is a question to the person whom `queue` names."""
+        """Whether this task is a question. If so, `queue` is the name of the person who is asked."""
         return self.max_attempts == QUESTION_ATTEMPTS and not self.awaited_events
 
     @property
     def awaited_events(self) -> tuple[str, ...]:
-        """The names of the events, if this task is the wait of a `wait_for` step."""
+        """The names of the awaited events, if this task represents a `wait_for` step. Otherwise empty."""
         is_wait = self.max_attempts == QUESTION_ATTEMPTS and isinstance(self.payload, dict)
         return tuple(self.payload.get(AWAITED_KEY, ())) if is_wait else ()
 
     @property
     def is_event(self) -> bool:
-        """Whether this is an event, which `emit` has stored. Its name is the `title`."""
+        """Whether this task is an event stored by `emit`. If so, `title` is the event's name."""
         return self.message_id.startswith(EVENT_PREFIX)
 
     @property
@@ -390,7 +401,7 @@ class Settlement:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A reply as it is stored. `status` is how the task ended, `state` how the delivery stands."""
+    """A reply as it is stored. `status` is the task's final state, and `state` is the state of the delivery."""
 
     reply_id: str
     task_id: str
@@ -415,7 +426,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """How the delivery of a question to its person stands. `state` is that of a reply, or `dropped`."""
+    """The delivery status of the notice that tells a person about a question. `state` is a reply state or `dropped`."""
 
     notice_id: str
     state: str
@@ -425,7 +436,7 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Transition:
-    """One state change of a task, its reply or its notice (`subject`): when, by whom, and why."""
+    """One state change: when it happened, who made it, and why. `subject` is the task, its reply or its notice."""
 
     at: float
     subject: str
@@ -454,7 +465,7 @@ class Unsettled:
 
 @dataclass(frozen=True, slots=True)
 class Reconciled:
-    """How many overdue tasks and replies `reconcile` has updated, and those that failed."""
+    """How many overdue tasks and replies `reconcile` updated. `unsettled` lists those that it could not update."""
 
     tasks: int
     replies: int
@@ -463,7 +474,7 @@ class Reconciled:
 
 @dataclass(frozen=True, slots=True)
 class WorkerPause:
-    """A queue of which one worker claims nothing on purpose, and why. Without `until`, the end is not known."""
+    """A queue from which one worker has deliberately stopped claiming, and why. `until` is None if not known."""
 
     queue: str
     reason: str
@@ -472,9 +483,9 @@ class WorkerPause:
 
 @dataclass(frozen=True, slots=True)
 class WorkerStatus:
-    """A worker of the last hour: when it was last seen, and the ids of the tasks that it has claimed.
+    """A worker that was seen in the last hour. `claims` has the ids of the tasks that it has claimed.
 
-    It `ignores_limits` if it, or its service, is of a release without the limits of queues.
+    `ignores_limits` is True if the worker, or the service that it uses, runs a release that predates queue limits.
     """
 
     owner: str
@@ -488,9 +499,10 @@ class WorkerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What the owner of a token may do: send to queues, work on queues, and act on the tasks of others.
+    """The permissions of a token.
 
-    `token_id` names the token, and is no secret. With `answers`, it may answer questions.
+    Its owner may send to the queues in `sends_to`, and work on those in `works_on`. `operates` allows acting on other
+    senders' tasks, and `answers` allows answering questions. `token_id` identifies the token, and is not secret.
     """
 
     name: str
@@ -506,11 +518,14 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class QueueStatus:
-    """The tasks of one queue. `oldest_at` is when the oldest waiting task became claimable.
+    """The task counts of one queue.
 
-    `waiting` includes tasks whose lease has expired, `later` those that can only be claimed later. `paused` says who
-    has paused the queue, and why. Tasks that are `suspended`, `asked` or `blocked` are in no other count. `limit` is
-    set if the queue has limits, or is on hold.
+    - `waiting`: tasks that are claimable now, including those whose lease has expired.
+    - `later`: tasks that become claimable later.
+    - `suspended`, `asked`, `blocked`: tasks in these states. No other count includes them.
+    - `oldest_at`: when the oldest waiting task became claimable.
+    - `paused`: who paused the queue, and why.
+    - `limit`: set if the queue has limits or is on hold.
     """
 
     queue: str

@@ -40,9 +40,10 @@ KINDS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Concern:
-    """`count` tasks or replies that need attention for the same reason, and the command that helps.
+    """A group of `count` tasks or replies that need attention for the same reason, with a suggested command.
 
-    Clause 8.14 lists the kinds. `queue` is set if tasks wait in it. Otherwise `task_ids` has up to ten examples.
+    Clause 8.14 lists the kinds. If the concern is about tasks waiting in a queue, `queue` names it. Otherwise,
+    `task_ids` has up to ten examples.
     """
 
     kind: str
@@ -55,9 +56,9 @@ class Concern:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """What needs attention at the time `as_of`, the open tasks of each queue, and the workers that are alive.
+    """A snapshot at the time `as_of`: what needs attention, the open tasks of each queue, and the live workers.
 
-    `replies_to_deliver` leaves out replies that nobody collects. `is_large` says that `counts()` would be slow.
+    `replies_to_deliver` excludes replies that nobody collects. `is_large` is True if `counts()` would be slow.
     """
 
     as_of: float

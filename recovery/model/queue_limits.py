@@ -14,10 +14,10 @@ HOLD_SECONDS_MAX: Final = 3_600.0
 
 @dataclass(frozen=True, slots=True)
 class QueueLimit:
-    """The limits of a queue, as `Queue.limit` has set them.
+    """The limits of a queue, as set by `Queue.limit`.
 
-    `held_until` is set while a handler's `Postponed(everywhere=True)` holds the queue. `reason` says why no further
-    task can start now, if that is so.
+    `held_until` is set while the queue is on hold because a handler raised `Postponed(everywhere=True)`. If no further
+    task can start now, `reason` says why.
     """
 
     rate: str | None = None

@@ -28,10 +28,10 @@ NAME_BYTES_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """`count` times in a row that gave no task.
+    """A series of `count` consecutive scheduled times that created no task.
 
-    `reason` is `missed`, or `overlap` if the last task was still open. While that task waits for a person's answer,
-    the schedule has a `question`.
+    `reason` is `missed`, or `overlap` if the previous task was still open. If that task is waiting for a person's
+    answer, `Schedule.question` is set.
     """
 
     first_at: float
@@ -42,12 +42,14 @@ class Skip:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """A message that is sent at the times of a cron expression. Times are seconds since the epoch.
+    """A message that is sent on a cron schedule. Times are seconds since the epoch.
 
-    `options` are those of the message, beside its `title`, that differ from their defaults. While it is `paused`, which
-    says by whom and why, there is no `next_at`. `last_at` is the latest time that gave a task. `skipped` counts the
-    times that gave none, and `skips` has the last ten stretches of them. `error` says why it cannot fire.
-    `question` is the id of an open question that its last task waits for, and that keeps it from sending the next one.
+    - `options`: the message's options that differ from their defaults, except for `title`.
+    - `paused`: who paused the schedule, and why. A paused schedule has no `next_at`.
+    - `last_at`: the latest scheduled time that created a task.
+    - `skipped`: how many scheduled times created no task. `skips` has the last ten series of them.
+    - `error`: why the schedule cannot fire.
+    - `question`: the id of an open question that the last task is waiting for, which holds up the next task.
     """
 
     name: str
@@ -71,7 +73,7 @@ class Schedule:
 
     @property
     def skips_for_question(self) -> bool:
-        """Whether it has skipped a time since its last task, which still waits for an answer."""
+        """Whether a scheduled time was skipped while the last task is still waiting for an answer."""
         return self.question is not None and bool(self.skips) and self.skips[-1].last_at > (self.last_at or 0)
 
     title: str | None = field(default=None, repr=False)

@@ -15,7 +15,7 @@ from recovery.storage.backends.sql import server_time
 
 
 class ManualClock:
-    """A clock for tests. It stands still until `advance` is called, and never goes backwards."""
+    """A clock for tests. It moves only when you call `advance`, and never goes backwards."""
 
     def __init__(self, now: float = 1_000.0) -> None:
         self._now = checked_seconds(now, "now", -TIME_MAX, TIME_MAX, Misconfigured)

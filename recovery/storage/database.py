@@ -86,7 +86,7 @@ class Database:
 
     @property
     def engine(self) -> sa.Engine:
-        """The engine of the database. `with queue.engine.begin() as connection` begins a transaction for `on`."""
+        """The SQLAlchemy engine. Use `with queue.engine.begin() as connection` to begin a transaction for `on`."""
         return self._transactions.engine
 
     def close(self) -> None:

@@ -47,12 +47,13 @@ def migrate(
     table_prefix: str = "",
     report: Callable[[str], object] = log.info,
 ) -> str:
-    """Create or upgrade the tables and, on SQLite, the file. Return the revision. If it raises, nothing was changed.
+    """Create or upgrade the tables, and return their revision. If this raises an error, nothing was changed.
 
-    Without a URL, this is the database that `Queue.open()` uses. In its place you can give any Engine or Connection.
-    If a connection is in a transaction, the upgrade is part of that, and you commit it. On PostgreSQL, `schema` is
-    created if need be. The tables of a newer release stay as they are. During an upgrade, `report` is called with
-    lines of progress.
+    Pass a URL, an Engine or a Connection. The default is the database that `Queue.open()` uses. If the connection is in
+    a transaction, the upgrade joins that transaction, and you must commit it.
+
+    The SQLite file or the PostgreSQL `schema` is created if it does not exist. Tables of a newer release are left
+    unchanged. During an upgrade, `report` is called with progress messages.
     """
     if isinstance(url, sa.Engine | sa.Connection):
         tables = tables_for(backends.backend_of(url), schema, table_prefix)
@@ -70,11 +71,11 @@ def migrate(
 def alembic_upgrade(
     revision: str, *, schema: str | None = None, table_prefix: str = "", from_revision: str | None = None
 ) -> None:
-    """In a revision of your application: bring the tables of recovery to `revision`, such as "0011".
+    """Upgrade recovery's tables to `revision`, such as "0011". Call this in one of your own Alembic revisions.
 
-    This uses Alembic's connection and transaction. Tables that have this revision or a later one stay as they are.
-    `alembic upgrade --sql` cannot look at the tables: it prints how to upgrade those of `from_revision`, or without
-    that how to create them.
+    It uses Alembic's connection and transaction. Tables at this revision or a later one are left unchanged.
+    `alembic upgrade --sql` cannot inspect the tables, so it prints the SQL that upgrades them from `from_revision` or,
+    if you omit that, the SQL that creates them.
     """
     from alembic import op
 

@@ -143,7 +143,7 @@ def _inbox(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _tasks(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
-    """The state of the work on each message. `reply_to` is empty if the sender wants no reply.
+    """The state of each message's task. `reply_to` is empty if the sender wants no reply.
 
     `resumes` counts how often the last claim was resumed, and is -1 if it cannot be resumed any more.
     `isolated_at` is set if its process has died, so that its next attempt must run alone.
@@ -217,7 +217,7 @@ def _outbox(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
 
 
 def _notices(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
-    """The deliveries that tell people of questions. A dispatcher adds one when it first sees an open question.
+    """The deliveries that notify people of questions. A dispatcher adds one when it first sees an open question.
 
     `asked_at` is the question's `received_at`: the purge of an earlier release leaves the row, and SQLite can give
     its number again.
@@ -240,7 +240,7 @@ def _notices(metadata: sa.MetaData, prefix: str, journal: sa.Table) -> sa.Table:
 
 
 def _journal(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The attempts that ended without ending their task or delivery. The next claim overwrites their columns.
+    """Attempts that ended while their task or delivery stayed open, kept because the next claim overwrites the row.
 
     Entries with the number 0 concern the whole database: see `first_fence`. `kind` says how an attempt ended, and is
     empty in entries of release 2c0ea14. In a note on a step, `fence` is the step's number.
@@ -275,7 +275,7 @@ def _receipts(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _checkpoints(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """What the attempts at a task leave to later ones, as canonical JSON."""
+    """The checkpoint that an attempt has saved for later attempts at the same task, as canonical JSON."""
     return sa.Table(
         f"{prefix}checkpoints",
         metadata,
@@ -323,7 +323,7 @@ def _task_keys(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _event_waits(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The waits for each event that has not come. `event_id` is the task id that the event will have.
+    """The waits for events that have not been emitted yet. `event_id` is the task id that the event will have.
 
     It also has the wait's `task_id`: the purge of an earlier release leaves the row, and SQLite can give its number
     again.
@@ -339,7 +339,7 @@ def _event_waits(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _logs(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The progress and the last output of tasks. `characters` counts all output, including what is gone.
+    """The progress and latest output of each task. `characters` counts all output, including what was discarded.
 
     `attempt_characters` counts that of the attempt whose first claim had `fence`.
     """
@@ -412,7 +412,7 @@ def _slots(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The messages that are sent at the times of a cron expression. `options`, `skips` and `payload` are JSON.
+    """The messages that are sent on a cron schedule. `options`, `skips` and `payload` are JSON.
 
     `title` is not among the `options`, because workers of earlier releases fail on one that they do not know.
     `declared_at` is when a worker last had a function with this schedule.
@@ -443,7 +443,7 @@ def _schedules(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _schedule_states(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The pause and the last task of each function's schedule, in case a worker with other code removes that."""
+    """The pause and last task of each function's schedule, in case a worker with other code removes the schedule."""
     return sa.Table(
         f"{prefix}task_schedule_states",
         metadata,
@@ -486,7 +486,7 @@ def _tokens(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _webhooks(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """The webhooks of the service. To check a signature it needs the secret itself. `options` is a JSON object."""
+    """The service's webhooks. Each secret is stored as is, since checking a signature needs it. `options` is JSON."""
     return sa.Table(
         f"{prefix}webhooks",
         metadata,
@@ -498,7 +498,7 @@ def _webhooks(metadata: sa.MetaData, prefix: str) -> sa.Table:
 
 
 def _webhook_digests(metadata: sa.MetaData, prefix: str) -> sa.Table:
-    """A hash of each delivery that a webhook has stored, by which it knows a duplicate.
+    """A hash of each delivery that a webhook has stored, used to detect duplicates.
 
     It also has the `task_id`: the purge of an earlier release leaves the row, and SQLite can give its number again.
     """

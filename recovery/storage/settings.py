@@ -37,7 +37,12 @@ SCHEMA_VARIABLE: Final = "RECOVERY_SCHEMA"
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """How long to wait after a failed attempt (clause 10.4). A timedelta becomes seconds."""
+    """How long to wait after a failed attempt (clause 10.4). Durations are seconds or timedeltas.
+
+    The first wait is `first`, and each later one is `factor` times longer, up to `cap`. For example,
+    `Backoff(15, 4, 600)` waits 15, 60, 240 and then 600 seconds. With `jitter`, each wait is a random 50% to 100% of
+    that.
+    """
 
     first: float = math.nan  # Required, unless it comes under its former name.
     factor: float = 1.0
@@ -71,18 +76,19 @@ class Backoff:
             raise Misconfigured("jitter must be True or False.")
 
     def seconds(self, attempt: int) -> float:
-        """Return the wait after attempt number `attempt`, which counts from 1."""
+        """Return the seconds to wait after attempt number `attempt`, counting from 1."""
         wait = min(self.cap, self.first * self.factor ** min(attempt - 1, 64))
         return random.uniform(wait / 2, wait) if self.jitter else wait
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings(FormerSettings):
-    """All settings (clause 10.5). Raises Misconfigured for a value out of bounds.
+    """The settings of a queue or receiver (clause 10.5). Raises Misconfigured if a value is out of range.
 
-    `principal` is the name of the program that uses the queue: it sends messages, and gets their replies.
-    `schema` is where PostgreSQL has the tables: by default RECOVERY_SCHEMA, and if that or `schema` is empty, where the
-    search path finds them. SQLite ignores it.
+    `principal` is the name under which your program sends messages and receives their replies.
+
+    `schema` is the PostgreSQL schema that contains the tables. It defaults to the environment variable RECOVERY_SCHEMA.
+    If it is empty, the tables are found through the search path. SQLite ignores it.
     """
 
     principal: str | None = None

@@ -29,7 +29,7 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The violations, what became of unknown outcomes, the checks that were not made, and the evidence."""
+    """The result of `check`: the violations, how unknown outcomes turned out, the skipped checks, and the evidence."""
 
     violations: tuple[Violation, ...]
     resolved: Resolved
@@ -53,8 +53,8 @@ def check(
 ) -> Verdict:
     """Read the tables of the queue and the receiver, and compare them with the histories of all actors.
 
-    `own_effects` names a table in the receiver's database with a column `reply_id` and a row for each effect. `drained`
-    says that the actors went on until nothing was left to do. Raises SQLAlchemy's errors if a table cannot be read.
+    `own_effects` names a table in the receiver's database that has a column `reply_id` and one row per effect. Pass
+    `drained=True` if the actors ran until nothing was left to do. Raises SQLAlchemy's errors if a table cannot be read.
     """
     evidence = Evidence(operations, read_queue(queue), read_receiver(receiver, own_effects), max_hops, drained)
     damage = [find_damage(url) for url in {queue.url, receiver.url}]

@@ -30,7 +30,7 @@ NOT_REFUSED: Final = (OK, UNKNOWN)
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A broken rule, the task, reply or database for which it was broken, and what was seen."""
+    """A broken rule, with the affected task, reply or database, and what was observed."""
 
     rule: str
     subject: str

@@ -16,13 +16,13 @@ from recovery.testing.running import temporary_queue
 
 @pytest.fixture
 def recovery_clock() -> ManualClock:
-    """The clock of `recovery_queue`. It stands still until you call `advance(seconds)`."""
+    """The clock of `recovery_queue`. It moves only when you call `advance(seconds)`."""
     return ManualClock(round(time.time()))
 
 
 @pytest.fixture
 def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
-    """An empty queue with the principal `test`. During the test, `Queue.open()` has the same database and clock."""
+    """An empty queue with the principal `test`. During the test, `Queue.open()` uses the same database and clock."""
     with temporary_queue(clock=recovery_clock) as queue:
         url, open_queue = url_of(queue), Queue.open
 

@@ -23,7 +23,7 @@ ENDINGS: Final = (OK, FAIL, UNKNOWN)
 
 
 class DamagedHistory(Exception):
-    """A line of a history cannot be read, or does not fit the lines before it."""
+    """A line of a history file cannot be read, or is inconsistent with the lines before it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,9 +44,9 @@ class Operation:
 
 
 class History:
-    """Writes the history of one process to a new file. Threads may share it.
+    """Writes the history of one process to a new file. It is thread-safe.
 
-    Every line survives `kill -9`. With `sync`, it survives a power cut too.
+    Every line survives `kill -9`. With `sync`, it also survives a power failure.
     """
 
     def __init__(self, path: Path, actor: str, now: Callable[[], float] = time.time, *, sync: bool = True) -> None:
@@ -72,7 +72,7 @@ class History:
             os.fsync(self._file)
 
     def close(self) -> None:
-        """Close the file. Operations that have not ended stay unknown."""
+        """Close the file. The outcome of any unfinished operation remains unknown."""
         os.close(self._file)
 
     def __enter__(self) -> Self:

@@ -35,10 +35,10 @@ R = TypeVar("R")
 def redirect(
     queue: Queue | AsyncQueue, bind: sa.Engine | sa.Connection, *, clock: ManualClock | None = None
 ) -> Iterator[None]:
-    """Make all calls of a queue on a test's engine or connection, and create its tables there if they are missing.
+    """Redirect all calls of a queue to a test's engine or connection, creating the tables there if they are missing.
 
-    On a connection that is in a transaction, nothing is committed. Meanwhile the queue has a `ManualClock`, and
-    `run_claimable` and `run_request` run one handler at a time, in the test's own thread.
+    If the connection is in a transaction, nothing is committed. While the queue is redirected, it uses a `ManualClock`,
+    and `run_claimable` and `run_request` run one handler at a time in the test's own thread.
     """
     given: object = bind
     if not isinstance(given, sa.Engine | sa.Connection):
@@ -56,7 +56,7 @@ def redirect(
 async def redirect_async(
     queue: Queue | AsyncQueue, bind: AsyncEngine | AsyncConnection, *, clock: ManualClock | None = None
 ) -> AsyncIterator[None]:
-    """The same for an AsyncEngine or AsyncConnection. Run the tasks with `run_claimable_async`."""
+    """Like `redirect`, for an AsyncEngine or AsyncConnection. Run the tasks with `run_claimable_async`."""
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
     given: object = bind

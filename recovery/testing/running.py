@@ -52,10 +52,10 @@ def _empty_database() -> bytes:
 def run_claimable(
     queue: Queue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
 ) -> list[Outcome]:
-    """Run every task that is claimable now, and those that follow from them. Return how each attempt ended.
+    """Run every task that is claimable now, and any follow-up tasks. Return the outcome of each attempt.
 
-    The clock does not move: advance it to reach a retry or a delayed task, then call this again. `hooks=False`
-    leaves out an App's functions for start and stop.
+    The clock does not move. To reach a retry or a delayed task, advance the clock and call this again. `hooks=False`
+    skips the App's `on_start` and `on_stop` hooks.
     """
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
@@ -66,7 +66,7 @@ def run_claimable(
 async def run_claimable_async(
     queue: Queue | AsyncQueue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
 ) -> list[Outcome]:
-    """The same in an async test, whose event loop the handlers then share."""
+    """Like `run_claimable`, for an async test. The handlers share the test's event loop."""
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
     await _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run_async(drain=True)
@@ -82,13 +82,16 @@ def run_request(
     stubs: Mapping[str, Handler] | None = None,
     events: Mapping[str, Payload] | None = None,
 ) -> Task:
-    """Run a task with its calls until it has ended, or waits for something that does not come. Return it as it is then.
+    """Run a task and its calls until it ends, or waits for something that the test does not supply. Return the task.
 
-    `answers` has the answer of each person by name, or is a function of the question that returns the answer or None.
-    `stubs` has handlers by queue, which are added to those of the App or replace them, for this run only.
-    `events` has payloads by name: each is emitted when a task waits for it, from the sender that the task names.
-    A `ManualClock` is moved over sleeps, delays and backoffs. With `events`, even if that is empty, it is also moved to
-    the end of a wait whose event is not among them.
+    - `answers` maps each person's name to their answer. It can also be a function that takes the question, and returns
+      the answer or None.
+    - `stubs` maps queues to handlers. For this run only, they are added to the App's handlers or replace them.
+    - `events` maps event names to payloads. Each event is emitted when a task waits for it, from the sender that the
+      task expects.
+
+    A `ManualClock` is advanced past sleeps, delays and backoffs. If you pass `events`, even an empty one, the clock is
+    also advanced until a wait for any other event expires.
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
@@ -117,9 +120,9 @@ def _without_lifespan(handler: Handler | App) -> Handler | App:
 
 
 def sent(queue: Methods, to: str | None = None) -> list[Task]:
-    """Return the tasks that were sent to a queue, or to any, in order and whatever has become of them.
+    """Return the tasks that were sent to one queue, or to any queue, in order and regardless of their state.
 
-    `queue` can also be `queue.on(session)`, to see what that session has not committed.
+    Pass `queue.on(session)` as `queue` to include tasks that the session has not committed yet.
     """
     tasks: list[Task] = []
     while page := queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):

@@ -17,7 +17,7 @@ Row: TypeAlias = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A database by its URL, and the prefix of its tables. That can begin with a schema: `jobs.`."""
+    """A database URL and the prefix of its tables. The prefix can begin with a schema, as in `jobs.`."""
 
     url: str
     prefix: str = ""

@@ -81,11 +81,11 @@ class _Naming:
     _name: str | None = None
 
     def named(self, name: str) -> Self:
-        """Return the steps under a name: `task.named(f"pay {person}").call("pay", payload)`.
+        """Give the next step a name: `task.named(f"pay {person}").call("pay", payload)`.
 
-        A named step is found by its name, wherever it stands. So a handler that names its steps can add and remove
-        them while requests are open, and loop over a list that changes. A name has 1 to 128 bytes, and serves for one
-        step of a run.
+        A named step is matched to its stored result by name, not by position. So you can add and remove named steps
+        while requests are open, or loop over a list that changes. A name has 1 to 128 bytes, and must be unique within
+        a run.
         """
         steps = copy(self)
         steps._name = "" if name is None else name
@@ -105,19 +105,20 @@ class _Naming:
 
 
 class Steps(_Naming):
-    """What a handler gets as its parameter `task`.
+    """The `task` argument of a handler, whose methods are durable steps.
 
-    A step that has to wait ends the run, and frees the slot. The handler then runs again from the top, and the steps
-    that it has taken return their results at once. So effects and all that can vary belong in `once` or in a call.
+    A step that has to wait ends the current run and frees the slot. After the wait, the handler runs again from the
+    top, and completed steps return their stored results immediately. So put side effects, and anything that can vary
+    between runs, in `once` or in a call: write `task.once(time.time)`, not `time.time()`.
     """
 
     def __init__(self, replay: Replay, place: Callable[[], object] = threading.get_ident) -> None:
         self._run, self._place = _Run(replay, place()), place
 
     def call(self, to: str | Message, payload: Payload | None = None, **options: Unpack[CallOptions]) -> Any:
-        """Send a task to the queue `to`, wait until it has ended, and return its result. Raises CallFailed.
+        """Send a task to the queue `to`, wait for it, and return its result. Raises CallFailed if it does not succeed.
 
-        In place of `to` and `payload` you can give a `Message`, such as that of a task function. The options are
+        Instead of `to` and `payload`, you can pass a `Message`, such as `function.message(...)`. The options are
         `priority`, `max_attempts`, `delay`, `run_at`, `expires_in`, `deadline` and `title`, as in `Queue.send`. A call
         never outlives the deadline of its caller.
         """
@@ -126,7 +127,7 @@ class Steps(_Naming):
     def call_all(self, messages: Iterable[Message]) -> list[Any]:
         """Send several tasks, wait until all have ended, and return their results in order.
 
-        Raises CallFailed for the first one that is not done.
+        Raises CallFailed for the first task that did not succeed.
         """
         listed = _listed(messages)
         items = self._take(partial(wanted_steps.call, self._name, listed, self._run.replay.settings)) if listed else []
@@ -163,10 +164,10 @@ class Steps(_Naming):
         expires_in: Duration | None = None,
         with_comment: bool = False,
     ) -> str | tuple[str, str | None]:
-        """Ask a person, wait, and return the answer: one of up to 32 `choices` or, without them, any text.
+        """Ask a person a question, wait, and return the answer: one of up to 32 `choices`, or free text without them.
 
-        With `with_comment`, return a pair: the answer, and the person's comment or None.
-        Raises CallFailed if the question is cancelled, or has no answer after `expires_in` seconds.
+        With `with_comment`, return `(answer, comment)`, where the comment may be None. Raises CallFailed if the
+        question is cancelled, or is not answered within `expires_in` seconds.
         """
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return _answer_of(self._take(wanted), with_comment=with_comment)
@@ -182,20 +183,21 @@ class Steps(_Naming):
     def wait_for(self, name: str | Sequence[str], *, sender: str, expires_in: Duration | None = None) -> Any:
         """Wait until `sender` emits the event `name` to this task's queue, and return the event's payload.
 
-        An event that came earlier counts too. With a list of up to 32 names, return a pair: the name of the first one
-        that came, and its payload. Raises CallFailed if none has come after `expires_in` seconds.
+        An event that was emitted before the wait also counts. Given a list of up to 32 names, return `(name, payload)`
+        of the first event to arrive. Raises CallFailed if no event arrives within `expires_in` seconds.
         """
         wanted = partial(wanted_steps.wait_for, self._name, name, sender, expires_in, self._run.replay.settings)
         return _event_of(self._take(wanted), with_name=not isinstance(name, str))
 
     def sleep(self, seconds: Duration) -> None:
-        """Go on after so many seconds, without holding a slot."""
+        """Wait for `seconds` without occupying a slot."""
         self._take(partial(wanted_steps.sleep, self._name, seconds))
 
     def once(self, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
-        """Call a function, store its result, and return that as decoded from JSON. Later runs get the stored result.
+        """Call a function, store its result, and return the result as decoded from JSON.
 
-        If the worker dies before the result is stored, the function runs again. If it raises, the attempt fails.
+        Later runs return the stored result without calling the function. If the worker dies before the result is
+        stored, the function runs again. If the function raises an exception, the attempt fails.
         """
         call = partial(function, *args, **kwargs)
         return value_of(self._take(partial(self._wanted_once, call), call)[0])
@@ -214,9 +216,9 @@ class Steps(_Naming):
 
 
 class AsyncSteps(_Naming):
-    """What an `async def` handler gets as `task`: the methods of `Steps`, each of which it awaits at once.
+    """The `task` argument of an `async def` handler. It has the methods of `Steps`. Await each step immediately.
 
-    Any asyncio task of the handler may take steps, as long as no two overlap.
+    Any asyncio task of the handler may run steps, as long as no two steps overlap.
     """
 
     def __init__(self, replay: Replay) -> None:

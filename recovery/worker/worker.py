@@ -51,14 +51,19 @@ HALF_PATCHED: Final = (
 
 
 class Worker(FormerWorkerMethods):
-    """Runs a handler for the tasks of some queues, or the handlers of an `App`. `report` is called after each task.
+    """Runs one handler for the tasks of the given `queues`, or all handlers and task functions of an `App`.
 
-    Up to `slots` tasks run at once. An attempt may take `timeout_seconds`, and go on for `grace_seconds` after a
-    signal. Then its handler is interrupted, and `on_stuck` is called if it goes on all the same. A queue is paused
-    after `pause_after` failures in a row, or never if that is 0. With `approval`, each task first needs a yes from that
-    person, which counts for `approval_valid_seconds`. The options of an App's handlers come first.
+    Call `run()`, or use `async with Worker(queue, app):` to run it in your own event loop. Options that are set on an
+    App's handlers take precedence over the worker's.
 
-    Call `run()`, or use `async with Worker(queue, app):` to work inside your own event loop.
+    - `slots`: how many tasks run concurrently.
+    - `timeout_seconds`: how long an attempt may run before its handler is interrupted.
+    - `grace_seconds`: how long a handler may continue after a stop signal before it is interrupted.
+    - `pause_after`: the worker pauses a queue after this many tasks fail in a row. 0 means never.
+    - `report`: called with the `Outcome` after each task.
+    - `on_stuck`: called if a handler keeps running after it was interrupted.
+    - `approval`: the person who must approve each task before it runs.
+    - `approval_valid_seconds`: how long an approval remains valid.
     """
 
     ledger: Ledger | None = None
@@ -115,17 +120,20 @@ class Worker(FormerWorkerMethods):
         self._report, self.on_claim, self.on_stuck = report, on_claim, on_stuck
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Work until a signal or a call of `stop`; with `drain`, until no task is open; with `once`, on one task."""
+        """Run tasks until a stop signal arrives or `stop` is called.
+
+        With `drain`, return when no task is open. With `once`, run at most one task.
+        """
         with handling_stop_signals(self._on_signal):
             self._run_in_own_loop(drain=drain, once=once)
         self._heartbeat.sign_off()
 
     def step(self) -> bool:
-        """Work on one task. Return False if there was none."""
+        """Run one task. Return False if none was claimable."""
         return self._run_in_own_loop(drain=False, once=True).has_claimed
 
     async def run_async(self, *, drain: bool = False, once: bool = False) -> None:
-        """Work inside the running event loop, and leave signals to its owner. Cancelling it is the same as `stop`."""
+        """Like `run`, but in the running event loop and without signal handlers. Cancelling it acts like `stop`."""
         await self._start_hooks()
         await self._serve_and_sign_off(drain=drain, once=once)
 
@@ -140,7 +148,7 @@ class Worker(FormerWorkerMethods):
         await self._task
 
     def stop(self) -> None:
-        """Claim nothing more, and end when the running handlers have ended or their grace has passed."""
+        """Stop claiming tasks. The worker stops when its running handlers return or their grace period expires."""
         self.execution_state.stop()
 
     def _run_in_own_loop(self, *, drain: bool, once: bool) -> Scheduler:
@@ -174,7 +182,7 @@ class Worker(FormerWorkerMethods):
             await call_hooks([self._stop_hooks.popleft()])
 
     def call_stop_hooks_now(self) -> None:
-        """From another thread, give the functions for `on_stop` a moment, before a stuck process is killed."""
+        """Run the `on_stop` hooks and wait briefly for them. Call from another thread before killing the process."""
         if not self._stop_hooks:
             return
         for attempt in self.execution_state.run.attempts.copy():

@@ -31,7 +31,7 @@ STRIPE_SECRET: Final = (
 
 @dataclass(frozen=True, slots=True)
 class RefusedDelivery:
-    """A delivery that had the right signature, but is not stored. `delivery_id` is its sender's id for it."""
+    """A correctly signed webhook delivery that was not stored. `delivery_id` is the id that its sender gave it."""
 
     delivery_id: str
     reason: str
@@ -40,10 +40,10 @@ class RefusedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """An address of the service at which signed deliveries become tasks or events of the queue `to`, from `name`.
+    """An endpoint of the service that turns signed deliveries into tasks or events in the queue `to`, sent by `name`.
 
-    `Queue.create_webhook` describes the options, and is the only method that returns the `secret`. `refused` has the
-    refused deliveries of the last 3 days, the newest first.
+    `Queue.create_webhook` describes the options, and is the only method that returns the `secret`. `refused` lists the
+    deliveries that were refused in the last 3 days, newest first.
     """
 
     name: str
@@ -63,7 +63,7 @@ class Webhook:
 
     @property
     def path(self) -> str:
-        """What follows the URL of the service in the webhook's address."""
+        """The path of the webhook's URL, relative to the URL of the service."""
         return PATH_PREFIX + self.name
 
 

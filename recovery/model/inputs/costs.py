@@ -29,9 +29,9 @@ class RunCost:
 
 @dataclass(frozen=True, slots=True)
 class RequestCost:
-    """What all runs of a request have cost. `usd` is None if none has reported an amount.
+    """The total cost of all runs of a request. `usd` is None if no run has reported a cost.
 
-    `unknown_runs` counts the runs of agents that have reported none, so that `usd` and the budget leave them out.
+    `unknown_runs` is the number of agent runs that reported no cost. They count toward neither `usd` nor the budget.
     """
 
     usd: float | None = None

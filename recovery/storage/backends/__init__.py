@@ -97,7 +97,7 @@ def open_engine(
 ) -> sa.Engine:
     """Return an engine for `Queue(engine)` or `Receiver(engine)`. Dispose of it when you are done.
 
-    `create` allows SQLite to create the file. `busy_seconds` limits the wait for a connection of the pool.
+    `create` allows SQLite to create the file. `busy_seconds` limits the wait for a pooled connection.
     """
     parsed = parse_url(url)
     backend = backend_of_url(parsed)
@@ -106,9 +106,9 @@ def open_engine(
 
 
 def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Duration = BUSY_SECONDS) -> AsyncEngine:
-    """Return an AsyncEngine whose connections and sessions `queue.on` takes. Dispose of it when you are done.
+    """Return an AsyncEngine whose connections and sessions you can pass to `queue.on`. Dispose of it when you are done.
 
-    The URL is that of `open_engine`; the driver is psycopg or aiosqlite. This needs greenlet.
+    It takes the same URLs as `open_engine`, uses psycopg or aiosqlite as the driver, and requires greenlet.
     """
     parsed = parse_url(url)
     try:
@@ -142,12 +142,13 @@ def engine_without_driver(url: str | sa.URL, reason: str) -> sa.Engine:
 
 
 def prepare_engine(engine: E) -> E:
-    """Prepare your own Engine or AsyncEngine for recovery, before its first connection, and return it.
+    """Prepare your own Engine or AsyncEngine for recovery, and return it. Call this before its first connection.
 
-    `Queue(engine)` needs this, and `queue.on` does not. On SQLite, its connections then commit durably
-    (`synchronous=FULL`), and send BEGIN before their first write, DDL or savepoint, so that a rollback undoes all of
-    these. On both databases, logs and errors no longer show parameters. Raises Misconfigured for an engine that cannot
-    be used.
+    `Queue(engine)` requires a prepared engine; `queue.on` does not. Raises Misconfigured if the engine cannot be used.
+
+    A prepared engine hides statement parameters in logs and errors. On SQLite, it also commits durably
+    (`synchronous=FULL`), and sends BEGIN before the first write, DDL statement or savepoint, so that a rollback undoes
+    all of them.
     """
     inner: Any = getattr(engine, "sync_engine", engine)
     _prepare(inner)

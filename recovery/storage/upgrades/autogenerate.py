@@ -26,11 +26,13 @@ IncludeName = Callable[[str | None, Any, Any], bool]
 def alembic_filter(
     *table_prefixes: str, schema: str | None = None, include_name: IncludeName | None = None
 ) -> IncludeName:
-    """Hide the tables of recovery from your Alembic, whose autogenerate would drop them.
+    """Hide recovery's tables from your Alembic, whose autogenerate would otherwise drop them.
 
-    In `env.py`, write `context.configure(…, include_name=recovery.alembic_filter())`. Name each `table_prefix` that you
-    use. If you already have an `include_name`, pass it here: it decides about everything else. There, the tables are
-    found in any schema. `schema` is for Alembic's `compare_metadata`, which runs no `env.py`.
+    In `env.py`, write `context.configure(…, include_name=recovery.alembic_filter())`. Pass each `table_prefix` that you
+    use. If you already have an `include_name` function, pass it here, and it is applied to all other names.
+
+    In `env.py`, the tables are recognized in any schema. You need `schema` only with Alembic's `compare_metadata`,
+    which does not run `env.py`.
     """
     sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
 
@@ -43,11 +45,12 @@ def alembic_filter(
 
 
 def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -> None:
-    """In `env.py`, after `context.configure(…)`: let your Alembic keep the tables of recovery up to date.
+    """Let your Alembic keep recovery's tables up to date. Call this in `env.py`, after `context.configure(…)`.
 
-    If they are missing or behind, or none of your revisions brings them to this release, `alembic check` fails, and
-    `--autogenerate` writes a call of `alembic_upgrade`. This includes what `alembic_filter` does. Your own
-    `include_name` and `process_revision_directives` keep working.
+    `alembic check` then fails if the tables are missing or out of date, or if none of your revisions upgrades them to
+    this release. In these cases, `--autogenerate` writes a call to `alembic_upgrade`.
+
+    You do not need `alembic_filter` as well. Your own `include_name` and `process_revision_directives` keep working.
     """
     migration = _running_context()
     if migration is None:

@@ -76,8 +76,8 @@ class Ending:
 class Outcome:
     """How a worker's claim ended: the new state of the task, or "lost" if the claim had become invalid.
 
-    `error` says what went wrong, without the text of an exception, which may be secret. That is stored with the task.
-    `attempt` is 0 for a task that has failed in place of its claim, because its request has spent its budget.
+    `error` says what went wrong. It omits the exception's message, which may contain secrets and is stored with the
+    task instead. `attempt` is 0 if the task failed without being claimed, because its request had spent its budget.
     """
 
     task_id: str
