@@ -34,7 +34,7 @@ SLOTS_MAX: Final = 10_000
 _OPTION_REMEDIES: Final = {
     "bind": "With claim=True, the first parameter gets the Claim, which has the task's id and attempt.",
     "max_retries": MAX_RETRIES_REMEDY,
-    "autoretry_for": "Every exception is retried, except those of the classes in permanent=.",
+    "autoretry_for": "Every exception is retried, unless its class is listed in permanent=.",
     "default_retry_delay": "Use backoff=.",
     "retry_backoff": "Use backoff=.",
     "time_limit": "Use timeout_seconds=.",
@@ -72,7 +72,7 @@ class Route:
         if self.timeout_seconds not in (None, float("inf")):
             checked_seconds(self.timeout_seconds, "timeout_seconds", 0.0, TIME_MAX, Misconfigured)
         if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in self.permanent):
-            raise Misconfigured("permanent must be a class of exceptions, or a tuple of them.")
+            raise Misconfigured("permanent must be an exception class, or a tuple of exception classes.")
 
 
 @dataclass(eq=False)
@@ -158,7 +158,7 @@ class App:
         - `approval_valid_seconds`: how long an approval remains valid.
         """
         if not is_text_key(queue):
-            raise Misconfigured('Name the queue of the handler, in 1 to 128 bytes: @app.handler("mail")')
+            raise Misconfigured('A handler needs a queue name of 1 to 128 bytes: @app.handler("mail")')
         queue, waits = str(queue), _as_backoff(backoff)
 
         def register(function: F) -> F:
@@ -237,12 +237,12 @@ class App:
             remedy = _OPTION_REMEDIES.get(option, f"Its options are {names}.")
             raise Misconfigured(f"@app.task has no option {option}. {remedy}")
         if function is not None and not callable(function) and not isinstance(function, classmethod):
-            raise Misconfigured('Name the queue by its keyword: @app.task(queue="mail")')
+            raise Misconfigured('Pass the queue as a keyword argument: @app.task(queue="mail")')
         checked_int(max_attempts, "max_attempts", 1, ATTEMPTS_LIMIT, Misconfigured)
         if session and steps:
             raise Misconfigured(
-                "A function with steps runs many times, so it cannot be one transaction. Leave out session=True, and "
-                "let it call a task function that has the session: task.call(function.message(...))"
+                "A function with steps runs many times, so it cannot be one transaction. Remove session=True, and "
+                "move the database work to a task function that it calls: task.call(function.message(...))"
             )
         defaults = _message_defaults(priority, expires_in, reply_to)
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
@@ -289,7 +289,7 @@ class App:
 
     def _functions_of(self, queue: str) -> FunctionRoutes:
         if not is_text_key(queue):
-            raise Misconfigured("The name of a queue is a text of 1 to 128 bytes, without control characters.")
+            raise Misconfigured("The name of a queue must be a string of 1 to 128 bytes, without control characters.")
         queue = str(queue)
         if not isinstance(shared := self.routes.get(queue), FunctionRoutes):
             self._check_is_free(queue)
@@ -299,10 +299,12 @@ class App:
     def _check_is_free(self, queue: str) -> None:
         if queue in self.routes:
             what = "a handler" if isinstance(self.routes[queue], Route) else "task functions"
-            raise Misconfigured(f"The queue {queue!r} already has {what}. Give each queue one handler, or functions.")
+            raise Misconfigured(
+                f"The queue {queue!r} already has {what}. A queue can have either one handler or task functions."
+            )
         if len(self.routes) == NAMES_MAX:
             raise Misconfigured(
-                f"An App has at most {NAMES_MAX} queues. Let task functions share a queue, or use a second App."
+                f"An App can have at most {NAMES_MAX} queues. Let task functions share a queue, or use a second App."
             )
 
     def around(self, function: A, *, name: str | None = None) -> A:
@@ -343,7 +345,7 @@ class App:
         try:
             signature_of(function).bind(None, None)
         except TypeError as error:
-            raise Misconfigured("A function for on_failure takes two arguments: the error and the claim.") from error
+            raise Misconfigured("An on_failure hook must take two arguments: the error and the claim.") from error
         self.failure_hooks.append(function)
         return function
 
@@ -352,7 +354,7 @@ class App:
         try:
             from recovery.integrations import sentry
         except ImportError as error:
-            raise Misconfigured("report_to_sentry needs the library sentry-sdk. Install it.") from error
+            raise Misconfigured("report_to_sentry needs the sentry-sdk package: pip install sentry-sdk") from error
         if sentry.capture_failure not in self.failure_hooks:
             self.contexts.insert(0, sentry.attempt_scope)  # Outermost, so that it covers the other contexts.
             self._context_indexes = {name: index + 1 for name, index in self._context_indexes.items()}
@@ -364,7 +366,7 @@ def checked_session_factory(factory: object) -> SessionFactory:
     if not callable(factory) or inspect.isgeneratorfunction(factory) or inspect.isasyncgenfunction(factory):
         raise Misconfigured(
             "session must return a new session when it is called. Pass your sessionmaker, async_sessionmaker or "
-            "scoped_session, and not a session, an engine or a generator: App(session=sessionmaker(engine))"
+            "scoped_session, not a session, an engine or a generator: App(session=sessionmaker(engine))"
         )
     return factory
 
@@ -389,7 +391,7 @@ def _checked_cron(function: TaskFunction[..., ..., Any], expression: str, zone: 
     if len(schedule_name(function.queue, function.name).encode()) > NAME_BYTES_MAX:
         bytes_max = NAME_BYTES_MAX - len(schedule_name("", ""))
         raise Misconfigured(
-            f"With cron, the names of {function.name} and its queue have at most {bytes_max} bytes in all."
+            f"With cron, the names of {function.name} and its queue must have at most {bytes_max} bytes combined."
         )
     try:
         function.message()

@@ -15,7 +15,7 @@ from recovery.compat.deprecation import warn
 class RecoveryError(Exception):
     """The base class of all errors that recovery raises."""
 
-    default_text = "The base class of all errors of recovery."
+    default_text = "An error occurred in recovery."
     """The text of an error that is raised without one. It is not the docstring, which `python -OO` strips."""
 
     retryable = False
@@ -44,7 +44,7 @@ class InvalidEnvelope(RecoveryError, ValueError):
     `field` is the name of the argument. `limit` is the limit that it exceeds, if any.
     """
 
-    default_text = "An argument breaks a rule of the contract. Nothing was changed."
+    default_text = "An argument is invalid. Nothing was changed."
 
     def __init__(self, sentence: str | None = None, *, field: str = "", limit: object = None) -> None:
         super().__init__(sentence)
@@ -55,7 +55,7 @@ class InvalidEnvelope(RecoveryError, ValueError):
 class Unauthorized(RecoveryError, ValueError):
     """The principal is not allowed to do this. Nothing was changed."""
 
-    default_text = "The principal may not do this. Nothing was changed."
+    default_text = "The principal is not allowed to do this. Nothing was changed."
 
 
 class PayloadCollision(RecoveryError, ValueError):
@@ -124,9 +124,7 @@ class CallFailed(RecoveryError):
     describe the call, and `step` is its step number.
     """
 
-    default_text = (
-        "A call, question or wait for an event has ended, and is not done. Uncaught, this fails the task at once."
-    )
+    default_text = "A call, a question or a wait for an event ended without a result."
 
     def __init__(
         self,
@@ -172,11 +170,13 @@ class RateLimited(Busy):
     """A token or a webhook has exceeded its rate limit. Nothing was stored. Retry after `retry_after_seconds`."""
 
     default_text = (
-        "A token or a webhook has used up its rate. Nothing was stored. Send again after `retry_after_seconds`."
+        "A token or a webhook has exceeded its rate limit. Nothing was stored. Send again after `retry_after_seconds`."
     )
 
     def __init__(self, rate: str, retry_after_seconds: int) -> None:
-        super().__init__(f"The rate of {rate} is used up. Nothing was stored. Send again in {retry_after_seconds} s.")
+        super().__init__(
+            f"The rate limit of {rate} is exceeded. Nothing was stored. Send again in {retry_after_seconds} s."
+        )
         self.rate = rate
         self.retry_after_seconds = retry_after_seconds
 
@@ -184,7 +184,7 @@ class RateLimited(Busy):
 class Unavailable(RecoveryError):
     """The database cannot be reached, or is out of resources such as disk space. Nothing was changed. Retry later."""
 
-    default_text = "The database cannot be reached, or has no room. Nothing was changed. Call again later."
+    default_text = "The database cannot be reached, or is out of resources. Nothing was changed. Call again later."
     retryable = True
 
 
@@ -192,14 +192,14 @@ class CommitUnknown(RecoveryError):
     """The connection was lost during COMMIT, so the change may or may not be stored. Check before you retry."""
 
     default_text = (
-        "The connection was lost during COMMIT. The change is either stored or not: look before you call again."
+        "The connection was lost during COMMIT. The change may or may not be stored. Check before you call again."
     )
 
 
 class ReadOnly(RecoveryError):
     """The database is read-only: the server is a standby, or the role or the file does not allow writes."""
 
-    default_text = "The database can only be read: it is a standby, or the role or the file is read-only."
+    default_text = "The database is read-only: the server is a standby, or the role or the file does not allow writes."
 
 
 class SchemaMismatch(RecoveryError):

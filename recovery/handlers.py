@@ -277,7 +277,7 @@ def wants_claim(handler: Handler) -> bool:
         signature.bind(None, **options, **({"task": None} if wants_task(handler) else {}))
     except (TypeError, ValueError) as error:
         raise Misconfigured(
-            "A handler is a function of the payload and, if you need them, of `claim` and `task`."
+            "A handler must be a function of the payload. Its only other required parameters can be `claim` and `task`."
         ) from error
     return bool(options)
 

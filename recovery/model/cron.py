@@ -93,7 +93,7 @@ class Cron:
         written = " ".join(_checked_length(expression).split())
         self._parts = SHORTHANDS.get(written.lower(), written).split()
         if written.startswith("@") and len(self._parts) != FIELDS:
-            raise InvalidEnvelope(f"cron has no such shorthand. There are {', '.join(SHORTHANDS)}.", field="cron")
+            raise InvalidEnvelope(f"cron has no such shorthand. Use one of {', '.join(SHORTHANDS)}.", field="cron")
         if len(self._parts) != FIELDS:
             sentence = f"cron must have {FIELDS} fields, and no seconds, year or command. {FORMAT}"
             raise InvalidEnvelope(sentence, field="cron", limit=FIELDS)
@@ -122,14 +122,17 @@ class Cron:
                 listed = [field.word(value) for value in values]
                 listed = listed if len(listed) <= 6 else [*listed[:3], "…", listed[-1]]
                 yield (
-                    f"{part} does not mean every {int(part.partition('/')[2])} {field.unit}. Cron starts again each "
+                    f"{part} does not mean every {int(part.partition('/')[2])} {field.unit}. The count restarts each "
                     f"{field.period}, so it is the same as {','.join(listed)}."
                 )
         _, _, day, month, weekday = self._parts
         if not day.startswith("*") and not weekday.startswith("*"):
-            yield "Either the day-of-month or the day-of-week is enough. For the first Monday, write * and mon#1."
+            yield (
+                "The schedule fires when either the day-of-month or the day-of-week matches. For the first Monday, "
+                "write * and mon#1."
+            )
         if day.isdecimal() and int(day) > DAYS_IN_EVERY_MONTH and month == "*":
-            yield f"Months without a day {day} are left out. For the last day of each month, write L."
+            yield f"Months without a day {day} are skipped. For the last day of each month, write L."
 
     def _by_field(self) -> Iterator[tuple[Field, str]]:
         return zip(LAYOUT, self._parts, strict=True)

@@ -39,17 +39,17 @@ class TaskFilter:
         TITLE, "Title or message id", "--search TEXT", "Only tasks with this text in the title or the message id."
     )
     title: str | None = criterion(
-        TITLE, "Title", "--title TEXT", "Only tasks with this text in the title. Case does not matter."
+        TITLE, "Title", "--title TEXT", "Only tasks with this text in the title. Case-insensitive."
     )
     message_id: str | None = criterion(
-        TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case matters."
+        TEXT_KEY, "Message id", "--message TEXT", "Only tasks with this text in the message id. Case-sensitive."
     )
-    queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks of this queue.")
+    queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks in this queue.")
     function: str | None = criterion(TEXT_KEY, "Function", "--function NAME", "Only tasks of this task function.")
     state: str | None = criterion(
         one_of((*TASK_STATES, OPEN, RETRYING)), "State", "--state STATE", "Only tasks in this state."
     )
-    sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks of this sender.")
+    sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks from this sender.")
     key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")
     root: str | None = criterion(TEXT_KEY, "Chain", "--root ID", "Only the chain whose first task has this full id.")
     since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")

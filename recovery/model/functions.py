@@ -100,7 +100,7 @@ class TaskFunction(Generic[C, P, R]):
         if name is None and own_name.startswith("<"):
             raise Misconfigured('This function has no name of its own. Give it one: app.task(name="export")')
         if isinstance(aliases, str):
-            raise Misconfigured("aliases must be a list of names, not a single text.")
+            raise Misconfigured("aliases must be a list of names, not a single string.")
         self.name, self.aliases = _checked_name(own_name if name is None else name), tuple(map(_checked_name, aliases))
         vars(self).setdefault("__name__", self.name)
         if _is_method(function):
@@ -111,7 +111,8 @@ class TaskFunction(Generic[C, P, R]):
         first = list(signature_of(function).parameters.values())[:filled_count]
         if sum(one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD) for one in first) < filled_count:
             raise Misconfigured(
-                f"{self.name} must take the claim, the session and the steps that it asks for as its first parameters."
+                f"{self.name} declares claim=, session= or steps=, so it must take those values as its first "
+                "parameters."
             )
 
     def __repr__(self) -> str:
@@ -194,7 +195,7 @@ class TaskFunction(Generic[C, P, R]):
                 for word, name in (("claim", "claim"), ("session", "session"), ("steps", "task"))
                 if f"{name!r}" in str(error)
             ]
-            hint = f" For the worker's, make it the first parameter, and declare {asks[0]}=True." if asks else ""
+            hint = f" To have the worker pass it, make it the first parameter, and add {asks[0]}=True." if asks else ""
             hint += self._decorator_hint if str(error).startswith("missing") else ""
             raise InvalidEnvelope(f"{self.name}.message(): {error}.{hint}", field="payload") from None
         payload: dict[str, Any] = {FUNCTION_KEY: self.name}
@@ -203,7 +204,7 @@ class TaskFunction(Generic[C, P, R]):
             items = value if kind is Parameter.VAR_KEYWORD else {name: value}
             for key, item in items.items():
                 if kind is Parameter.VAR_KEYWORD and (key == FUNCTION_KEY or self._is_parameter(key)):
-                    raise InvalidEnvelope(f"{self.name}.message(): the keyword {key} is taken.", field=key)
+                    raise InvalidEnvelope(f"{self.name}.message(): the keyword {key} is reserved.", field=key)
                 sent = list(item) if kind is Parameter.VAR_POSITIONAL else item
                 payload[key] = self._encoded(key, sent, self._readers[name])
         return payload
@@ -310,5 +311,5 @@ def _check_options(options: Mapping[str, object]) -> None:
 
 def _checked_name(name: object) -> str:
     if not is_text_key(name) or function_of({FUNCTION_KEY: str(name)}) is None:
-        raise Misconfigured("The name of a task function is a text of 1 to 128 bytes, all of it printable.")
+        raise Misconfigured("The name of a task function must be a printable string of 1 to 128 bytes.")
     return str(name)

@@ -55,40 +55,46 @@ def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
 class Options:
     """The options of a message, after they were checked."""
 
-    priority: int = option(0, integer(0, PRIORITY_MAX), "Higher ones come first.")
+    priority: int = option(0, integer(0, PRIORITY_MAX), "Tasks with a higher priority are claimed first.")
     max_attempts: int = option(
         int(DEFAULT_MAX_ATTEMPTS),
         integer(1, ATTEMPTS_LIMIT),
-        "By default that of the task function, or 3. At most `attempts_max`, by default 10.",
+        "The maximum number of attempts. Defaults to the task function's value, or 3. Limited by the setting "
+        "`attempts_max` (by default 10).",
         is_shown=False,
     )
     delay: float = option(
-        0.0, seconds(0.0, EXPIRES_IN_MAX), "After how many seconds it can be claimed.", is_timing=True
+        0.0, seconds(0.0, EXPIRES_IN_MAX), "Seconds until the task becomes claimable.", is_timing=True
     )
-    run_at: float | None = option(None, TIME, "Instead, when it can be claimed.", is_timing=True)
+    run_at: float | None = option(
+        None, TIME, "When the task becomes claimable. An alternative to `delay`.", is_timing=True
+    )
     expires_in: float = option(
         EXPIRES_IN,
         seconds(0.001, EXPIRES_IN_MAX),
-        "After how many seconds more it expires. By default, after a week.",
+        "Seconds from when the task becomes claimable until it expires. Defaults to one week.",
         is_timing=True,
     )
-    deadline: float | None = option(None, TIME, "Instead, when it expires.", is_timing=True)
+    deadline: float | None = option(
+        None, TIME, "When the task expires. An alternative to `expires_in`.", is_timing=True
+    )
     key: str | None = option(None, TEXT_KEY, "Tasks of a queue with the same key run one at a time, in order.")
     if_open: str | None = option(
         None,
         one_of((SKIP, REPLACE, UNIQUE, DEBOUNCE)),
-        "If a task of yours already waits for this key: `skip` the new task, or `replace` the waiting one. `unique` "
-        "also skips it for a running one. `debounce` runs only the last of a burst, after its delay.",
+        "What to do if one of your tasks is already waiting for this key: `skip` the new task, or `replace` the "
+        "waiting one. `unique` also skips the new task if yours is running. `debounce` runs only the last task of a "
+        "burst, after its delay.",
         is_timing=True,
     )
     budget_usd: float | None = option(
-        None, BUDGET, "How many US dollars the request may cost, with all tasks below it.", is_shown=False
+        None, BUDGET, "The budget in US dollars for the task and all its descendants.", is_shown=False
     )
     traceparent: str | None = option(
-        None, TRACEPARENT, "The span that sends it (W3C Trace Context).", is_content=False, is_shown=False
+        None, TRACEPARENT, "The sending span, in W3C Trace Context format.", is_content=False, is_shown=False
     )
     title: str | None = option(
-        None, TITLE, "One line that names the task in lists, and can be searched.", is_content=False, is_shown=False
+        None, TITLE, "A searchable one-line label, shown in task lists.", is_content=False, is_shown=False
     )
 
     def changed_options(self) -> dict[str, Any]:
@@ -111,10 +117,10 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
         if name not in options and value is not spec.default and (value is not None or not spec.is_timing):
             options[name] = spec.rule.check(value, name)
     if "if_open" in options and "key" not in options:
-        raise InvalidEnvelope("if_open applies to the tasks of a key. Give a key too.", field="if_open")
+        raise InvalidEnvelope("if_open applies only to tasks with a key. Give a key too.", field="if_open")
     if options.get("if_open") == DEBOUNCE and not options.get("delay"):
         raise InvalidEnvelope(
-            "if_open='debounce' needs a delay of more than 0 seconds: how long to wait for a further message.",
+            "if_open='debounce' needs a delay of more than 0 seconds: how long to wait for another message.",
             field="delay",
         )
     return options

@@ -93,7 +93,8 @@ def checked_schedule(
     for option in ("message_id", "deadline", "run_at", "traceparent"):
         if getattr(message, option) is not None:
             raise InvalidEnvelope(
-                f"{option} cannot be the same for each task of a schedule. Leave it out.", field=option
+                f"{option} cannot be set on a schedule, because all its tasks would share the value. Leave it out.",
+                field=option,
             )
     checked = replace(listed_message(message, "message", settings), traceparent=None)
     times = Cron(cron, zone)

@@ -70,7 +70,7 @@ def checked_names(value: object, field: str) -> tuple[str, ...]:
     if value is DEFAULT_QUEUES:
         return DEFAULT_QUEUES
     if type(value) is not tuple and type(value) is not list:
-        raise _refusal(field, "must be a tuple or list of names, not a single text")
+        raise _refusal(field, "must be a tuple or list of names, not a single string")
     if not 1 <= len(value) <= NAMES_MAX:
         raise _refusal(field, f"must have 1 to {NAMES_MAX} names", NAMES_MAX)
     return tuple(dict.fromkeys(checked_text(name, field) for name in value))
@@ -201,7 +201,7 @@ def checked_comment(comment: object) -> str | None:
     if comment is None:
         return None
     if type(comment) is not str or _NOT_STORABLE.search(comment):
-        raise _refusal("comment", "must be a text without NUL or lone surrogates")
+        raise _refusal("comment", "must be a string without NUL or lone surrogates")
     if len(comment) > COMMENT_CHARACTERS_MAX:
         raise _refusal("comment", f"must have at most {COMMENT_CHARACTERS_MAX} characters", COMMENT_CHARACTERS_MAX)
     return comment.strip() or None

@@ -26,7 +26,7 @@ class Database:
         if not isinstance(given, sa.Engine) or not backends.is_prepared(engine):
             raise Misconfigured(
                 f"Write {type(self).__name__}.open(engine.url), which leaves your engine as it is. To share the "
-                "engine, create it with open_engine(url), or give it to prepare_engine before its use."
+                "engine, create it with open_engine(url), or pass it to prepare_engine before its first use."
             )
         if engine.dialect.is_async:
             raise Misconfigured("This engine is for asyncio. Give the AsyncEngine itself to an AsyncQueue.")
@@ -166,7 +166,7 @@ def check_schema(connection: sa.Connection, tables: Tables) -> None:
         oldest = connection.execute(sa.select(sa.column("oldest_usable", sa.Text)).select_from(tables.version)).one()[0]
         if oldest > VERSION:
             raise SchemaMismatch(
-                f"The tables need a release that knows revision {oldest}, and this one knows {VERSION}. "
-                "Upgrade recovery."
+                f"The tables need a release that supports revision {oldest}, but this release only supports up to "
+                f"{VERSION}. Upgrade recovery."
             )
     backends.backend_of(connection).check_database(connection)

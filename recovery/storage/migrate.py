@@ -206,7 +206,9 @@ def _naming_a_split(connection: sa.Connection, tables: Tables) -> Iterator[None]
 def _check_form(target: object, start: object) -> None:
     for revision in (target,) if start is None else (target, start):
         if not (isinstance(revision, str) and len(revision) == len(VERSION) and revision.isdecimal()):
-            raise Misconfigured(f'A revision is a text from "0001" to "{VERSION}", as in the table recovery_version.')
+            raise Misconfigured(
+                f'A revision must be a string from "0001" to "{VERSION}", as in the table recovery_version.'
+            )
 
 
 @contextmanager
@@ -230,15 +232,15 @@ def _explained(error: BaseException) -> RecoveryError | None:
         return Misconfigured(NAME_TAKEN)
     state = backends.sqlstate(error)
     if state == DEPENDENT_OBJECTS:
-        reason = backends.reported(error, "message_detail") or "something of yours depends on it"
+        reason = backends.reported(error, "message_detail") or "one of your database objects depends on it"
         return Misconfigured(
             f"The upgrade has to replace a table, but {reason}. Drop that, upgrade, and create it again. "
             "Nothing was changed."
         )
     if state == WOULD_DEADLOCK:
         return Busy(
-            "Another transaction uses the tables of recovery, and waits for something that this one has changed "
-            "before. Roll back, then upgrade them in a transaction of their own: in Alembic, give the call its own "
+            "Another transaction uses the tables of recovery, and is waiting for a lock that this transaction already "
+            "holds. Roll back, then upgrade the tables in a separate transaction: in Alembic, give the call its own "
             "revision, and set transaction_per_migration=True."
         )
     return None

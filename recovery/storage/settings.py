@@ -200,7 +200,7 @@ def _lease(value: object, field_name: str) -> float:
 
 def _names(names: object, field_name: str) -> frozenset[str]:
     if isinstance(names, str | bytes) or not isinstance(names, Collection):
-        raise Misconfigured(f"{field_name} must be a set or list of names, not a single text.")
+        raise Misconfigured(f"{field_name} must be a set or list of names, not a single string.")
     try:
         return frozenset(checked_text(name, field_name) for name in names)
     except InvalidEnvelope as error:
@@ -231,8 +231,8 @@ def default_url() -> str:
     url = named if named.strip() else _hidden.get("RECOVERY_URL")
     if url is None and HIDDEN in os.environ:
         raise Misconfigured(
-            "A worker of recovery has started this program, and hides its database from it. Send messages from the "
-            "handler itself, or name a database with --url."
+            "This program was started by a recovery worker, which does not pass on its database URL. Send messages "
+            "from the handler itself, or name a database with --url."
         )
     return url or f"sqlite:///{data_folder()}/recovery.db"
 

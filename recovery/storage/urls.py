@@ -27,7 +27,7 @@ def read_url(url: str | sa.URL) -> sa.URL:
     if isinstance(url, str | sa.URL):
         raise Misconfigured(UNREADABLE)
     raise Misconfigured(
-        f'The URL must be text such as "sqlite:///file.db", or a URL of SQLAlchemy, not {type(url).__name__}. '
+        f'The URL must be a string such as "sqlite:///file.db", or a SQLAlchemy URL, not {type(url).__name__}. '
         "For the database of an engine, pass engine.url."
     )
 

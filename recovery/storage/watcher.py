@@ -181,7 +181,7 @@ class _Watcher:
         try:
             outlooks = look(keys)
         except Exception as error:  # noqa: BLE001 - those who wait report an outage
-            logger.debug("The look for work has failed: %s", type(error).__name__)
+            logger.debug("Polling for tasks has failed: %s", type(error).__name__)
             outlooks = dict.fromkeys(keys, Outlook(None, RETRY_SECONDS))
         now, cpu_seconds = time.monotonic(), time.thread_time() - began
         with _lock:

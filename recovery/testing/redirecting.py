@@ -61,7 +61,9 @@ async def redirect_async(
 
     given: object = bind
     if not isinstance(given, AsyncEngine | AsyncConnection):
-        raise Misconfigured("redirect_async() takes an AsyncEngine or an AsyncConnection. For others, use redirect().")
+        raise Misconfigured(
+            "redirect_async() takes an AsyncEngine or an AsyncConnection. For a synchronous one, use redirect()."
+        )
     loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
     def run(work: Work[R], is_write: bool) -> R:

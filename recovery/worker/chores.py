@@ -40,7 +40,7 @@ class Chores:
         except NO_ANSWER:  # The worker or the service reports the outage.
             wait_seconds = RETRY_SECONDS
         except RecoveryError as error:
-            logger.warning("The schedules cannot be read, and are tried again in a minute: %s", error)
+            logger.warning("The schedules cannot be read (retrying in a minute): %s", error)
             wait_seconds = SWEEP_SECONDS
         self._fire_at = (self._now() if self._clock is None else began) + wait_seconds
 
@@ -77,7 +77,7 @@ class Chores:
         except NO_ANSWER:
             pass
         except RecoveryError as error:
-            logger.warning("The sweep has failed, and is tried again in a minute: %s", error)
+            logger.warning("The sweep has failed (retrying in a minute): %s", error)
 
     def _now(self) -> float:
         return time.monotonic() if self._clock is None else self._clock.now

@@ -46,7 +46,7 @@ class DeclaredSchedules:
             scheduled = {}
         if scheduled and queue.settings.principal is None:
             raise Misconfigured(
-                "A function has cron=, but nobody is named as the sender of its tasks. Start the worker with "
+                "A function has cron=, but the worker has no name to send its tasks under. Start the worker with "
                 "--as NAME, or open its queue with principal=..."
             )
         for function, cron in scheduled.items():
@@ -86,7 +86,7 @@ class DeclaredSchedules:
                 raise
             except Exception as error:  # noqa: BLE001 - the row may be damaged, and must stop no other schedule
                 reason = str(error) if isinstance(error, RecoveryError) else type(error).__name__
-                logger.warning("The schedule %r cannot be stored, and is tried again in a minute: %s", name, reason)
+                logger.warning("The schedule %r cannot be stored (retrying in a minute): %s", name, reason)
         if busy is not None:
             raise busy
         self._looked_at = stored.now

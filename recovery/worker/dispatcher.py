@@ -46,7 +46,9 @@ class Dispatcher(Loop):
     ) -> None:
         delivery.check_receiver(receiver)
         if questions and recipients is None:
-            raise Misconfigured("Say whose questions to deliver: name the people in recipients.")
+            raise Misconfigured(
+                "To deliver questions, set recipients to the people whose questions you want delivered."
+            )
         super().__init__(owner, queue.settings.clock)
         self._queue, self._receiver = queue, receiver
         self._recipients, self._report = recipients, report

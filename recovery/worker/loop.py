@@ -79,7 +79,7 @@ class Lifecycle:
         """Call this when it has answered."""
         since, self.lost_since = self.lost_since, None
         if since is not None:
-            logger.warning("The database answers again, after %.0f s.", self.now() - since)
+            logger.warning("The database is reachable again after %.0f s.", self.now() - since)
             self.after_gap(self.now() - since)
 
     def after_gap(self, seconds: float) -> None:

@@ -63,8 +63,13 @@ class AttemptPipe:
         from prometheus_client import Counter, Histogram, Summary
 
         attempts = Counter("recovery_attempts", "Attempts by outcome.", ["queue", "outcome"], registry=registry)
-        costs = Counter("recovery_cost_usd", "What runs have reported, in US dollars.", ["queue"], registry=registry)
-        texts = {"waiting": "From claimable to claimed.", "running": "From the claim to the end of the handler."}
+        costs = Counter(
+            "recovery_cost_usd", "The cost that runs have reported, in US dollars.", ["queue"], registry=registry
+        )
+        texts = {
+            "waiting": "The time from when a task becomes claimable until it is claimed.",
+            "running": "The time from the claim until the handler returns.",
+        }
         waiting, running = (
             Histogram(f"recovery_{name}_seconds", text, ["queue"], buckets=BUCKETS_SECONDS, registry=registry)
             for name, text in texts.items()
@@ -128,7 +133,7 @@ def _new_registry() -> Any:
     try:
         from prometheus_client import CollectorRegistry
     except ImportError as error:
-        raise Misconfigured("Metrics need the library prometheus-client. Install it.") from error
+        raise Misconfigured("Metrics need the prometheus-client package: pip install prometheus-client") from error
     return CollectorRegistry()
 
 
@@ -199,7 +204,9 @@ class _Collector:
         attention = GaugeMetricFamily("recovery_attention", "Tasks and replies that need attention.", labels=["kind"])
         for kind in KINDS:
             attention.add_metric([kind], sum(concern.count for concern in overview.attention if concern.kind == kind))
-        backlog = GaugeMetricFamily("recovery_replies_to_deliver", "Replies for those who collect them.")
+        backlog = GaugeMetricFamily(
+            "recovery_replies_to_deliver", "Replies to deliver, excluding those that nobody collects."
+        )
         backlog.add_metric([], overview.replies_to_deliver)
         yield from (tasks, ages, replies, workers, attention, backlog)
 

@@ -41,8 +41,10 @@ WRITES: Final = "its handler writes with its claim between steps"
 WOULD_DIFFER: Final[dict[str, str]] = {
     Note.OTHER_ARGUMENTS: "has other arguments now, and would return the stored result",
     Note.UNKNOWN_ARGUMENTS: "would get a name, but its arguments were never stored",
-    Note.NOT_COMPARABLE: "cannot be told from another step by its arguments, so their results could be mixed up",
-    Note.CLEANUP_SKIPPED: "has had a cleanup, without which this code would go on",
+    Note.NOT_COMPARABLE: (
+        "cannot be distinguished from another step by its arguments, so their results could be mixed up"
+    ),
+    Note.CLEANUP_SKIPPED: "was followed by a cleanup, and this code would continue without it",
     Note.NAME_DROPPED: "has a name that this code lacks",
     Note.RENAMED: "would be taken again: a new step has the same content under another name",
     Note.NOT_REACHED: "would not be reached",
@@ -139,7 +141,7 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
             task, FAILS, f"this code has no function {task.function!r}, so it would wait until it expires"
         )
     if not attempt.callee.takes_steps:
-        return Prediction(task, DIFFERS, "its handler takes no steps any more, and would start from nothing")
+        return Prediction(task, DIFFERS, "its handler takes no steps any more, and would start from scratch")
     attempt.callee.guard = None  # Its stored steps were approved, and nothing new is run.
     attempt.replay = replay = new_replay(attempt)
     runner = Runner(

@@ -23,7 +23,7 @@ from recovery.storage.settings import Settings
 def call(name: str | None, messages: Sequence[Message], settings: Settings, *, is_single: bool = False) -> WantedStep:
     """Return the step that calls other tasks. With `is_single`, it is `call`, and else `call_all`."""
     if any(type(message) is not Message for message in messages):
-        raise InvalidEnvelope("messages must have objects of the class Message.", field="messages")
+        raise InvalidEnvelope("messages must contain only Message objects.", field="messages")
     return WantedStep(
         StepKind.CALL,
         _checked_name(name),

@@ -107,7 +107,7 @@ class Worker(FormerWorkerMethods):
         takes_steps = any(callee.takes_steps for group in self.slots for callee in group.callees)
         if takes_steps and queue.settings.principal is None:
             raise Misconfigured(
-                "A handler takes `task`, but nobody is named as the sender of its calls. Start the worker with "
+                "A handler takes `task`, but the worker has no name to send its calls under. Start the worker with "
                 "--as NAME, or open its queue with principal=..."
             )
         callees = [callee for group in self.slots for callee in group.callees]
@@ -157,7 +157,7 @@ class Worker(FormerWorkerMethods):
         is_inline = is_inline or self.is_always_inline
         has_hooks = self.app.start_hooks or self.app.stop_hooks
         if _has_running_loop() and (has_hooks or not is_inline):
-            raise Misconfigured("An event loop is running here. Use: await worker.run_async()")
+            raise Misconfigured("An event loop is already running in this thread. Use: await worker.run_async()")
         if is_patched("queue") and not is_patched("threading"):
             if not is_inline:
                 raise Misconfigured(HALF_PATCHED)
@@ -198,12 +198,12 @@ class Worker(FormerWorkerMethods):
         else:
             threading.Thread(target=run_to_end, args=[self._loop, call()], daemon=True).start()
         if not has_ended.wait(LAST_HOOKS_SECONDS):
-            logger.warning("A handler does not end, and its process is killed before on_stop has finished.")
+            logger.warning("A handler is stuck, so its process will be killed before on_stop has finished.")
 
     async def _start_hooks(self) -> None:
         for hook in self.app.start_hooks:
             if (error := await call_hooks([hook])) is not None:
-                raise Misconfigured(f"A function for on_start has raised {handlers.origin(error)}.") from error
+                raise Misconfigured(f"An on_start hook raised {handlers.origin(error)}.") from error
 
     async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
         try:

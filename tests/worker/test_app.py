@@ -157,7 +157,7 @@ def test_mistakes_are_refused_before_any_claim(queue, app):
     with pytest.raises(Misconfigured, match="no handler for 'post'"):
         Worker(queue, app, queues=["post"])
     app.on_start(lambda: 1 / 0)
-    with pytest.raises(Misconfigured, match="on_start has raised ZeroDivisionError"):
+    with pytest.raises(Misconfigured, match="on_start hook raised ZeroDivisionError"):
         run_claimable(queue, app)
 
 

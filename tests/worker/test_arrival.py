@@ -149,7 +149,7 @@ def test_4_19_json_arguments_need_no_pydantic(queue, monkeypatch):
     queue.send(total.message([1, 2.5], by={"a": 1}))
     run_claimable(queue, app)
     assert sent(queue)[0].result == 3.5
-    with pytest.raises(ValueError, match=r"parameter day of dated.*library pydantic"):
+    with pytest.raises(ValueError, match=r"parameter day of dated.*pydantic package"):
         dated.message(date.today())
 
 

@@ -272,7 +272,7 @@ def test_13_9_cron_makes_a_schedule(queue, open_queue, clock):
         ({"name": "a\n"}, "printable"),
         ({"name": None}, "no name of its own"),
         ({"max_attempts": 0}, "max_attempts must be"),
-        ({"permanent": "KeyError"}, "class of exceptions"),
+        ({"permanent": "KeyError"}, "an exception class"),
         ({"claim": True, "steps": True}, "first parameters"),
         ({"cron": "@daily"}, "missing a required argument"),
         ({"cron": "daily", "claim": True}, "5 fields"),

@@ -368,7 +368,7 @@ def test_4_19_a_decorator_can_supply_an_optional_argument(queue):
     queue.send("default", {"recovery:function": "pay", "order_id": 7, "session": 1})
     run_claimable(queue, app)
     assert [(task.state, task.result) for task in sent(queue)] == [("done", [7, "Session"]), ("failed", None)]
-    with pytest.raises(Misconfigured, match="JSON cannot become"):
+    with pytest.raises(Misconfigured, match="JSON cannot be converted"):
         pay.message(7, Session())
 
 

@@ -27,7 +27,9 @@ def checked_key_template(template: object, option: str) -> str:
     """Return a template from which some body can make a text key. Raises InvalidEnvelope."""
     text = checked_template(template, option)
     if not is_text_key(_filled(text, lambda _: "0")):
-        sentence = f"{option} must give at most {KEY_BYTES_MAX} bytes of UTF-8. Shorten the text around its fields."
+        sentence = (
+            f"{option} must expand to at most {KEY_BYTES_MAX} bytes of UTF-8. Shorten the text around its fields."
+        )
         raise InvalidEnvelope(sentence, field=option, limit=KEY_BYTES_MAX)
     return text
 
@@ -57,7 +59,9 @@ def text_key_of(template: str, body: Any, option: str) -> str:
 
     if not is_text_key(key := _filled(template, required_text)):
         rule = f"at most {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
-        sentence = f"With the fields of this body, {option} must give {rule}. Use a field such as an id in --{option}."
+        sentence = (
+            f"With the fields of this body, {option} must expand to {rule}. Use a field such as an id in --{option}."
+        )
         raise InvalidEnvelope(sentence, field=option, limit=KEY_BYTES_MAX)
     return key
 

@@ -83,7 +83,7 @@ def checked_webhook(webhook: Webhook) -> Webhook:
     """Return a webhook that can be stored. Raises InvalidEnvelope."""
     if not NAME.fullmatch(checked_text(webhook.name, "name")):
         rule = "up to 60 letters, digits, dots, dashes and underscores, and begin with a letter or a digit"
-        raise InvalidEnvelope(f"name is a part of a URL: it must have {rule}.", field="name", limit=60)
+        raise InvalidEnvelope(f"name becomes part of a URL, so it must have {rule}.", field="name", limit=60)
     one_of((GITHUB, STANDARD, STRIPE)).check(webhook.kind, "kind")
     checked_text(webhook.to, "to")
     checked_rate(webhook.rate)
@@ -93,7 +93,7 @@ def checked_webhook(webhook: Webhook) -> Webhook:
     if webhook.emit is not None:
         checked_key_template(webhook.emit, "emit")
         if option := next((name for name in TASK_OPTIONS if getattr(webhook, name) is not None), None):
-            fault = f"{option} applies to tasks, and a webhook with emit makes none."
+            fault = f"{option} applies only to tasks, and a webhook with emit creates events instead."
             raise InvalidEnvelope(f"{fault} Leave out {option}, or create a second webhook for tasks.", field=option)
     if webhook.title is not None:
         checked_template(webhook.title, "title")

@@ -164,14 +164,16 @@ def _new_adapter(annotation: Any) -> Any:
     try:
         import pydantic
     except ImportError as error:
-        raise Misconfigured(f"Converting JSON to {name} needs the library pydantic. Install it.") from error
+        raise Misconfigured(f"Converting JSON to {name} needs the pydantic package: pip install pydantic") from error
     try:
         adapter: Any = pydantic.TypeAdapter(_for_pydantic(annotation))
         _ = adapter.validator.validate_json  # This raises for a field whose type is unknown.
     except (pydantic.PydanticUserError, NameError) as error:
         if "freezegun" in sys.modules and (adapter := _adapter_with_dates(annotation)) is not None:
             return adapter
-        raise Misconfigured(f"JSON cannot become {name}. Use a pydantic model, a dataclass or an id.") from error
+        raise Misconfigured(
+            f"JSON cannot be converted to {name}. Use a pydantic model, a dataclass or an id."
+        ) from error
     return adapter
 
 

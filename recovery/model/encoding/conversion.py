@@ -49,7 +49,7 @@ class Conversion:
     def _check_arrival(self, model: Any, plain: Any) -> None:
         if (lost := lost_field(model, plain)) is not None:
             raise InvalidEnvelope(
-                f"{self._field} has a {type(model).__name__} that a handler would not get back equal: see {lost}. "
+                f"{self._field} has a {type(model).__name__} that would reach the handler changed: see {lost}. "
                 "Correct that value or its type, or send a dict.",
                 field=self._field,
             )
@@ -112,7 +112,7 @@ class Conversion:
                 model, mode="json", by_alias=True, round_trip=True, warnings=False
             )
         except Exception as error:  # noqa: BLE001 - a serializer may raise anything
-            problem = f"{type(model).__name__} that cannot become JSON ({type(error).__name__})"
+            problem = f"{type(model).__name__} that cannot be converted to JSON ({type(error).__name__})"
         raise InvalidEnvelope(f"{self._field} has a {problem}. Its model_dump_json() shows why.", field=self._field)
 
 

@@ -87,6 +87,6 @@ def _difference_problem(change: Change, annotation: Any, name: str) -> str:
         return f"must be {type_name(annotation)}, not {sent}"
     place = f"the {sent} at {name}{change.path}" if change.path else f"this {sent}"
     if sent == arrived:
-        return f"would not arrive equal: {place} would change. Send that value by itself, in a form that JSON keeps"
+        return f"would not arrive equal: {place} would change. Send that value by itself, in a form that JSON preserves"
     remedy = "Annotate the parameter with its exact type, or convert the value"
     return f"would not arrive equal: {place} would arrive as {arrived}. {remedy}"

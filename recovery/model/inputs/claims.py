@@ -44,5 +44,5 @@ def encoded_result(result: Any, function: Callable[..., Any] | None, bytes_max: 
 def checked_claim(claim: object) -> Claim:
     """Return a claim. Raises InvalidEnvelope for anything else."""
     if type(claim) is not Claim:
-        raise InvalidEnvelope("claim must be a Claim, as claim() returned it.", field="claim")
+        raise InvalidEnvelope("claim must be a Claim returned by claim().", field="claim")
     return claim

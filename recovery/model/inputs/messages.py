@@ -135,11 +135,11 @@ def own_message(to: str, payload: Payload | None, settings: Limits, **fields: An
 def message_from(sender: str | None, to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
     """Check and encode a message from a sender whom the caller trusts."""
     if sender is None:
-        raise Misconfigured("Nobody is named as the sender. Pass principal=... to Queue.open or to Settings.")
+        raise Misconfigured("The message has no sender. Pass principal=... to Queue.open or to Settings.")
     if callable(to):
         raise InvalidEnvelope("to is a function. Send its message: queue.send(function.message(...))", field="to")
     if isinstance(payload, Message):
-        raise InvalidEnvelope("A Message names its queue already. Write queue.send(message).", field="payload")
+        raise InvalidEnvelope("A Message already names its queue. Write queue.send(message).", field="payload")
     queue = checked_text(to, "to")
     if fields["message_id"] is None:
         fields["message_id"] = secrets.token_hex(12)
@@ -152,7 +152,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:
     """Check and encode an item of the list `field_name`."""
     if type(message) is not Message:
-        raise InvalidEnvelope(f"{field_name} must have objects of the class Message.", field=field_name)
+        raise InvalidEnvelope(f"{field_name} must contain only Message objects.", field=field_name)
     fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}
     return own_message(settings=settings, **fields)
 
@@ -215,7 +215,7 @@ def check_no_budget(child: NewMessage) -> None:
     """Raise InvalidEnvelope if a message below a task has a budget of its own."""
     if child.budget_usd is not None:
         raise InvalidEnvelope(
-            "A budget covers a whole request, so only its first message has one. Leave out budget_usd.",
+            "A budget covers a whole request, so only its first message can have one. Leave out budget_usd.",
             field="budget_usd",
         )
 

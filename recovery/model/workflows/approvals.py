@@ -42,7 +42,7 @@ def check_guard(person: object, valid_seconds: object) -> None:
     """Check the two options of an approval, as far as they are given. Raises Misconfigured."""
     if person is not None and not is_text_key(person):
         raise Misconfigured(
-            "approval must be the name of a person: a text of 1 to 128 bytes, without control characters."
+            "approval must be the name of a person: a string of 1 to 128 bytes, without control characters."
         )
     if valid_seconds is not None:
         checked_seconds(valid_seconds, "approval_valid_seconds", 0.001, TIME_MAX, Misconfigured)

@@ -29,7 +29,7 @@ def event_message(name: str, payload: Payload | None, to: str, sender: str | Non
 def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
     """Return the payload of a wait for one name, or for the first of several. Raises InvalidEnvelope."""
     if not isinstance(names, str | list | tuple):
-        raise InvalidEnvelope("name must be a text, or a list of texts.", field="name")
+        raise InvalidEnvelope("name must be a string, or a list of strings.", field="name")
     listed = checked_names([names] if isinstance(names, str) else names, "name")
     return {AWAITED_KEY: list(listed), "sender": checked_text(sender, "sender")}
 

@@ -72,7 +72,7 @@ def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
 def question_message(person: object, question: object, choices: object, expires_in: Duration | None) -> Message:
     """Return the message of a question. Without choices, any text is an answer."""
     if type(question) is not str or not question.strip():
-        raise InvalidEnvelope("question must be a text that is not empty.", field="question")
+        raise InvalidEnvelope("question must be a non-empty string.", field="question")
     names = [] if choices in (None, [], ()) else list(checked_names(choices, "choices"))
     return Message(checked_text(person, "person"), {"question": question, "choices": names}, expires_in=expires_in)
 
@@ -107,7 +107,8 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
         raise InvalidEnvelope("A call gets its id from its step. Leave out message_id.", field="message_id")
     if message.key is not None:
         raise InvalidEnvelope(
-            "A call takes no key, because it could wait for its own caller. Give the key to the calling task.",
+            "A call cannot have a key, because it could end up waiting for its own caller. Give the key to the "
+            "calling task.",
             field="key",
         )
     if message.reply_to not in (SENDER, None):

@@ -71,8 +71,10 @@ REMARKS: Final[dict[str, str]] = {
     Note.NOT_STORED: "its function has returned, but the value could not be stored",
     Note.OTHER_ARGUMENTS: "a later run had other arguments, and got the stored result",
     Note.UNKNOWN_ARGUMENTS: "it got its name later, and its arguments could not be compared",
-    Note.NOT_COMPARABLE: "its arguments do not tell it from another step, so a replay may have mixed up their results",
-    Note.CLEANUP_SKIPPED: "a later run went on without the cleanup, which may have undone an earlier step",
+    Note.NOT_COMPARABLE: (
+        "its arguments do not distinguish it from another step, so a replay may have mixed up their results"
+    ),
+    Note.CLEANUP_SKIPPED: "a later run continued without the cleanup, which may have undone an earlier step",
     Note.NAME_DROPPED: "a later run took it without its name",
     Note.RENAMED: "a later run took a new step with the same content under another name",
     Note.INTERRUPTED: "its function was interrupted, and may have had its effect before it ran again",

@@ -124,7 +124,7 @@ def engine_without_connections() -> sa.Engine:
 
     def refuse() -> None:
         raise Misconfigured(
-            "The queue cannot connect to a database in memory. Use queue.on(session), or in a test: "
+            "The queue cannot connect to an in-memory database. Use queue.on(session), or in a test: "
             "with recovery.testing.redirect(queue, engine)"
         )
 

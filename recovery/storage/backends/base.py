@@ -320,7 +320,7 @@ def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError
     if isinstance(error, RecoveryError):
         return error
     if isinstance(error, PoolTimeout):
-        return Busy("All connections of the pool were in use for too long. Nothing was changed. Call again.")
+        return Busy("All connections in the pool were in use for too long. Nothing was changed. Call again.")
     driver = original(error)
     if isinstance(driver, sa.exc.SQLAlchemyError) or not isinstance(driver, Exception):
         return StatementFailed()

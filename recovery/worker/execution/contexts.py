@@ -37,7 +37,7 @@ def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> N
     for error in errors:
         if error is not deciding or attempt.has_sent_commit or attempt.has_own_finish:
             task = attempt.claim.task_id[:12]
-            logger.warning("Warning: Task %s: a context of app.around has raised %s.", task, handlers.origin(error))
+            logger.warning("Warning: Task %s: an app.around context manager raised %s.", task, handlers.origin(error))
             if error is not deciding:
                 print_trace(error)
 

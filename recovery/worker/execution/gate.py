@@ -25,7 +25,7 @@ R = TypeVar("R")
 NO_ASKER: Final = (
     "To ask for an approval, the worker needs a name. Start it with --as NAME, or open its queue with principal=..."
 )
-NO_PERSON: Final = "A yes has a time for which it is valid, but nobody is asked. Add approval=PERSON."
+NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add approval=PERSON."
 
 
 def guarded(

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
 LEFT_OPEN: Final = (
-    "Warning: %s has left a transaction of its session open. That keeps its locks, on SQLite even from this worker, "
-    "and the next task may commit its changes. Close the session before the handler ends (a scoped_session has "
-    "remove()), or let the worker do that: @app.task(session=True)."
+    "Warning: %s has left a transaction of its session open. The transaction keeps its locks, which on SQLite block "
+    "even this worker, and the next task may commit its changes. Close the session before the handler returns (a "
+    "scoped_session has remove()), or let the worker do that: @app.task(session=True)."
 )
 NOT_SENT: Final = (
-    "Warning: Task %s: its handler used queue.on(session), but did not commit afterwards. What it has sent in that "
-    "transaction is not stored. Commit before the handler returns."
+    "Warning: Task %s: its handler used queue.on(session), but did not commit afterwards. The messages that it sent "
+    "in that transaction are not stored. Commit before the handler returns."
 )
 
 

@@ -201,11 +201,13 @@ class _Transaction:
 def _checked_kind(session: Any, callee: Callee) -> Any:
     """A plain session in a coroutine would block the event loop, while it waits for the locks of another one."""
     if not hasattr(session, "get_bind"):
-        raise _unusable(callee, f"Its factory has returned a {type(session).__name__}, and not a session.")
+        raise _unusable(callee, f"Its factory returned a {type(session).__name__}, not a session.")
     if callee.awaits_steps and not is_async(session):
         raise _unusable(callee, "An async function needs an async_sessionmaker. Pass one as its session=.")
     if is_async(session) and not callee.awaits_steps:
-        raise _unusable(callee, "A plain function needs a sessionmaker. Pass one as its session=, or make it async.")
+        raise _unusable(
+            callee, "A plain function needs a sessionmaker. Pass one as its session=, or make the function async."
+        )
     return session
 
 

@@ -24,8 +24,8 @@ from recovery.worker.loop import PAUSE_SECONDS, Lifecycle, logger
 from recovery.worker.pool.ledger import Ledger
 
 ONE_WRITER: Final = (
-    "SQLite has one writer at a time. If a handler has written, and keeps its transaction open, the worker waits for "
-    "it. Do slow work before the first write, and commit or close each connection before the handler ends."
+    "SQLite has one writer at a time. While a handler keeps a write transaction open, the worker has to wait. Do slow "
+    "work before the first write, and commit or close each connection before the handler returns."
 )
 LOCKED_MAX: Final = 100
 """With more endings than this waiting for locks, the worker claims nothing."""

@@ -211,7 +211,7 @@ class Processes:
     def _after(self, job: Job, code: int) -> None:
         note = job.note.take()
         if code == UNUSABLE:  # The same is true of the other jobs, and one sentence is enough.
-            self._refusal = self._refusal or note.decode(errors="replace") or "A process could not do its work."
+            self._refusal = self._refusal or note.decode(errors="replace") or "A worker process could not run."
             self._stop()
         elif note and job.after_death is not None:
             after_death, name = job.after_death, signal.Signals(-code).name if code < 0 else f"exit code {code}"
@@ -238,9 +238,7 @@ class Processes:
             self._signal = number
             self._stop()
             if number != signal.SIGHUP and sys.stderr.isatty() and self._grace_seconds and not self._is_nested:
-                text = (
-                    f"\nWaiting up to {self._grace_seconds:g} s for what is running. Press Ctrl-C again to end it now."
-                )
+                text = f"\nWaiting up to {self._grace_seconds:g} s for running tasks. Press Ctrl-C again to stop now."
                 print(text, file=sys.stderr, flush=True)  # noqa: T201 - for whoever has pressed it
         # A terminal and `make` both send the first one. A third would kill what gives the tasks back.
         elif time.monotonic() - self._signalled_at > 1 and self._must_end_at == float("inf"):

@@ -381,7 +381,7 @@ def test_11_28_nothing_of_an_app_runs_before_the_yes(queue, publisher):
         ("boss", {"approval": "boss"}, "their own question"),
         ("publisher", {"approval": ""}, "name of a person"),
         ("publisher", {"approval": True}, "name of a person"),
-        ("publisher", {"approval_valid_seconds": 60}, "nobody is asked"),
+        ("publisher", {"approval_valid_seconds": 60}, "no approver is named"),
         ("publisher", {"approval": "boss", "approval_valid_seconds": 0}, "approval_valid_seconds"),
     ],
 )

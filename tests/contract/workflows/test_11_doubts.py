@@ -227,8 +227,8 @@ def mail(*_):
     [
         (lambda task, name: task.once(mail, customer(name)), False, None),
         (lambda task, name: task.once(mail, {"to": [customer(name)]}), True, "had other arguments"),
-        (lambda task, name: task.once(mail, object()), False, "do not tell it from another step"),
-        (lambda task, name: task.once(lambda: name), False, "do not tell it from another step"),
+        (lambda task, name: task.once(mail, object()), False, "do not distinguish it from another step"),
+        (lambda task, name: task.once(lambda: name), False, "do not distinguish it from another step"),
         (lambda task, name: task.once(mail, object(), name), False, None),
         (lambda task, name: task.named(name).once(mail, object()), True, None),
         (lambda task, name: task.once(random.random), False, None),
@@ -324,7 +324,7 @@ def test_4_22_no_error_of_a_context_is_dropped(queue, firm, caplog, end):
 
     queue.send("request", {})
     firm.run()
-    assert "a context of app.around has raised ConnectionError" in caplog.text
+    assert "an app.around context manager raised ConnectionError" in caplog.text
     assert "secret" not in caplog.text
 
 

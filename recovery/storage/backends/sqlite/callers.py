@@ -26,7 +26,7 @@ WRITES: Final = re.compile(
     re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 NO_TRANSACTION: Final = (
-    "The driver of this engine commits each statement by itself, so a rollback would not take the task back. Remove "
+    "This engine's driver is in autocommit mode, so a rollback would not take the task back. Remove "
     "isolation_level=None or autocommit=True from its connections, or send BEGIN in a listener for the event `begin`."
 )
 

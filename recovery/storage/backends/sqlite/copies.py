@@ -79,7 +79,7 @@ def _create(file: Path) -> None:
     try:
         os.close(os.open(file, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
     except FileExistsError as error:
-        raise Misconfigured("The file exists already. Choose a new name for the copy.") from error
+        raise Misconfigured("The file already exists. Choose a new name for the copy.") from error
     except OSError as error:
         raise Misconfigured(f"The file cannot be created: {error.strerror}.") from error
 

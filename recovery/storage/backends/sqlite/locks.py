@@ -49,7 +49,7 @@ READERS_SECONDS: Final = 1.0
 """How long to wait for transactions that have lost their locks."""
 PATIENCE_SECONDS: Final = 5.0
 FILES_REPLACED: Final = (
-    "The database file was deleted or replaced while it was opened. Nothing was changed. Call again."
+    "The database file was deleted or replaced while it was being opened. Nothing was changed. Call again."
 )
 
 
