@@ -66,12 +66,12 @@ PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
 NO_TESTS := 5
 
-test: setup ## run the tests on SQLite and PostgreSQL, in about twelve minutes
-	$(PYTEST) -n 5 $(TESTS)
+test: setup ## run the tests on SQLite and PostgreSQL, in about four minutes
+	$(PYTEST) -n 4 -m quick --ignore tests/proof $(TESTS)
 
-proof: setup ## run what takes long: planted faults, failover, full disks, PgBouncer, containers, the commands of the docs
-	$(PYTEST) -m "proof and torture" $(TESTS) || [ $$? = $(NO_TESTS) ]
-	$(PYTEST) -n 4 -m "proof and not torture" $(TESTS) $(if $(TESTS),|| [ $$? = $(NO_TESTS) ])
+proof: setup ## run all other tests: slow ones, planted faults, failover, containers, other versions, the docs
+	$(PYTEST) -m torture $(TESTS) || [ $$? = $(NO_TESTS) ]
+	$(PYTEST) -n 4 -m "not quick and not torture" $(TESTS) $(if $(TESTS),|| [ $$? = $(NO_TESTS) ])
 
 # URL is a database of yours, IMAGE a PostgreSQL image for Docker. Without them: SQLite and a server of our own.
 TORTURE = $(BIN)/recovery torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED))

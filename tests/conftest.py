@@ -11,6 +11,7 @@ pytest_plugins = [
     "tests.plugins.compiled_statements",
     "tests.plugins.databases",
     "tests.plugins.queues",
+    "tests.plugins.quick",
     "tests.plugins.ways",
 ]
 CONTRACT = Path(__file__).with_name("contract")

@@ -43,6 +43,7 @@ def choices(folder):
     return [answer["outcome"].get("optionId", "cancelled") for answer in heard(folder, None)]
 
 
+@pytest.mark.slow
 def test_15_4_only_allowed_kinds_get_permission(queue, tmp_path):
     """No permission is given for always, and the last message arrives whole as the answer."""
     text = "好\u2028\n" * 20_000
@@ -69,6 +70,7 @@ def test_15_4_only_allowed_kinds_get_permission(queue, tmp_path):
     assert heard(tmp_path, "session/set_mode")[0]["modeId"] == "code"
 
 
+@pytest.mark.slow
 def test_15_8_a_config_option_is_preferred_to_modes(queue, tmp_path):
     assert work(queue, ["say", "fine"], program=[*AGENT, "config"], mode="code").state == "done"
     (chosen,) = heard(tmp_path, "session/set_config_option")
@@ -86,6 +88,7 @@ def test_15_8_a_later_turn_has_the_mode_too(queue, tmp_path, quirk, sessions):
 CODEX_FAILS = ["update", "session_info_update", {"_meta": {"codex": {"threadStatus": {"type": "systemError"}}}}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "state", "attempts", "words"),
     [
@@ -125,6 +128,7 @@ def test_15_3_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
     assert words in task.last_error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("quirk", "loads", "resumes", "sessions"),
     [("", 1, 0, 1), slow("resumes", 0, 1, 1), slow("forgets", 1, 0, 2), slow("cannot-load", 0, 0, 2)],

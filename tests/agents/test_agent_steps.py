@@ -75,6 +75,7 @@ def turn(queue, home):
     return take_turn
 
 
+@pytest.mark.slow
 def test_an_agent_is_resumed_with_each_outcome(queue, turn, home):
     """Also without the folders of its runs. Without its session, a new one is told everything."""
     task_id = queue.send("default", {"prompt": "Fix the cart."}, max_attempts=1).task_id
@@ -105,6 +106,7 @@ def test_an_agent_is_told_the_comment_on_an_answer(queue, turn, home, has_sessio
     assert (flag == "--resume", '"result": "no", "comment": "Not on a Friday."' in prompt) == (has_session, True)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_call_tasks_gives_each_task_its_title(queue, turn):
     """Whatever the model writes becomes a valid title, and is no reason to refuse the call."""
@@ -121,6 +123,7 @@ def test_call_tasks_gives_each_task_its_title(queue, turn):
     assert queue.task(task_id).state == "done"
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_an_agent_continues_in_its_conversation_and_on_its_branch(queue, turn, home):
     git(home, "init", "-q", "shop")

@@ -19,6 +19,7 @@ GUARDED = ("--as", "publisher", "--approval", "boss", "--approval-valid", "1h")
 PUBLISH = 'echo "$(cat) $RECOVERY_APPROVED_BY" >> published; until [ -e go ]; do sleep 0.05; done'
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_28_a_coding_agent_starts_only_after_a_yes(command, agent):
     question, ran = agent("Publish it.", *GUARDED)
@@ -48,6 +49,7 @@ def test_11_34_the_keys_of_a_team(command, monkeypatch):
         assert expected in mistake
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_34_options_that_would_guard_nothing_are_refused(command):
     for options, expected in {

@@ -44,6 +44,7 @@ def work(queue, *steps, arguments=(), attempts=1, max_attempts=3, **options):
     return queue.task(task_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("allow", "decisions", "denied"),
     [
@@ -75,6 +76,7 @@ def test_15_14_only_allowed_kinds_are_approved(queue, tmp_path, allow, decisions
     assert heard(tmp_path, "thread/start") == [{"approvalsReviewer": "user"}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "state", "words"),
     [
@@ -90,6 +92,7 @@ def test_15_12_only_a_completed_turn_is_a_result(queue, ending, state, words):
     assert words in (task.reason or task.last_error)
 
 
+@pytest.mark.slow
 def test_15_13_a_limit_pauses_until_its_reset_and_keeps_a_single_attempt(queue):
     resets_at = int(time.time()) // 60 * 60 + 9_030
     limits = {"rateLimits": {"primary": {"usedPercent": 100, "resetsAt": resets_at}}}
@@ -106,6 +109,7 @@ def test_15_13_a_server_that_opens_no_thread_costs_no_attempt(queue):
     assert "could not open a session: failed to load configuration" in task.last_error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("forgets", 2)])
 def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, threads):
     """If it is gone, the same attempt starts a new one."""

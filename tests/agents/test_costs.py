@@ -27,6 +27,7 @@ def story(command, name):
         return queue.explain(name)
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("environment", [{}, {"ONLY_TOTALS": "1"}])
 def test_16_2_a_continuation_has_only_its_own_cost_and_gets_what_is_left(command, bill, environment):
@@ -41,6 +42,7 @@ def test_16_2_a_continuation_has_only_its_own_cost_and_gets_what_is_left(command
     assert command.run("show", "b", "--chain").out.endswith("Cost: $0.75, of a budget of $1.20\n")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_16_5_an_agent_that_stops_at_a_budget_goes_on_only_with_a_larger_one(command, bill):
     command.run("send", "--as", "me", "--id", "a", "--budget-usd", "0.4", "3 answer")
@@ -56,6 +58,7 @@ def test_16_5_an_agent_that_stops_at_a_budget_goes_on_only_with_a_larger_one(com
     assert retry.task.reason.startswith("claude has stopped at its budget, after $0.25")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_16_2_a_run_that_its_worker_stops_has_its_cost(command, bill):
     command.run("send", "--as", "me", "--id", "a", "2 hang")
@@ -67,6 +70,7 @@ def test_16_2_a_run_that_its_worker_stops_has_its_cost(command, bill):
     assert (task.state, task.cost_usd, task.unknown_cost_runs) == ("pending", 0.5, 0)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     command.run("send", "--as", "me", "--id", "a", "--budget-usd", "1", "1 answer")
@@ -78,6 +82,7 @@ def test_16_3_a_cost_that_is_not_reported_is_unknown(command, bill):
     assert "$0.00" not in command.run("show", "a", "--chain").out
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_the_metrics_count_a_run_once_though_the_next_attempt_meets_it(command, bill):
     port = free_port()

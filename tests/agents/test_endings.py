@@ -60,6 +60,7 @@ def test_15_9_grok_answers_with_its_last_message_and_its_cost(queue, printing):
     assert "Let me see.\n[run_terminal_command] npm test\nFixed." in queue.logs(task.task_id).output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [end("max_tokens"), {"type": "error", "message": "It broke."}])
 def test_16_3_a_budget_binds_grok(queue, printing, last):
     """Each run of its session reports its own cost, also one that fails."""

@@ -30,6 +30,7 @@ def run(queue, tmp_path):
     return run_script
 
 
+@pytest.mark.slow
 def test_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
     script = r"""
         plan=$(recovery once -- sh -c 'echo ran >> plans; echo "{\"n\": 1}"; echo "{\"n\": 2}"')
@@ -156,6 +157,7 @@ def test_a_script_is_taken_over_inside_a_step(command, tmp_path):
     assert (command.run("wait", task_id).out, (command.folder / "runs").read_text()) == ("a\nb\nc\n", "run\n")
 
 
+@pytest.mark.slow
 def test_11_21_a_retry_keeps_the_named_steps_of_a_script(queue, run, tmp_path):
     """The others may be cleanups, and are taken anew."""
     script = """
@@ -175,6 +177,7 @@ def test_11_21_a_retry_keeps_the_named_steps_of_a_script(queue, run, tmp_path):
     assert (tmp_path / "effects").read_text().split() == ["mail", "log", "cleanup", "cleanup"]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_25_a_script_that_ends_before_its_stored_steps(queue, run, clock):
     run("recovery sleep --name nap 1")
@@ -185,6 +188,7 @@ def test_11_25_a_script_that_ends_before_its_stored_steps(queue, run, clock):
     assert [step.remarks for step in steps] == [(), ("the handler returned without reaching it",)]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_6_the_output_of_a_command_is_stored_after_a_cancel(queue, run, tmp_path, database_url):
     (task,) = queue.tasks()
@@ -205,6 +209,7 @@ def test_11_8_a_retry_names_a_command_of_once_that_had_begun(queue, run):
     )
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_11_25_a_script_that_goes_on_without_its_cleanup_needs_attention(queue, run):
     def decline(payload):

@@ -97,6 +97,7 @@ def test_autogenerate_sees_only_the_applications_tables(engine, database_url):
     ]
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_13_the_filter_with_include_schemas(empty_url, tmp_path):
     """Tables of the same names in other schemas are the application's."""
@@ -113,6 +114,7 @@ def test_9_13_the_filter_with_include_schemas(empty_url, tmp_path):
     assert "jobs" not in {table.schema for _, table in changes}
 
 
+@pytest.mark.slow
 @each(ENGINES)
 def test_9_13_one_history(empty_url, tmp_path, driver, options):
     """`check` notices the missing tables, autogenerate writes the call, and a downgrade leaves them."""

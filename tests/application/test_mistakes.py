@@ -79,6 +79,7 @@ with recovery.Queue.open(engine.url, principal="shop", lazy=True) as queue:
 """
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_15_lazy_needs_psycopg_only_for_its_own_connections(database_url, queue):
     ran = subprocess.run(

@@ -162,6 +162,7 @@ def test_9_16_on_an_engine_with_a_schema(empty_url):
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["sqlite", "postgresql"], indirect=True)
 def test_9_16_under_asyncio(backend, database_url):
     """In memory on SQLite, and in a transaction on PostgreSQL. Handlers with many slots still take turns."""

@@ -33,6 +33,7 @@ def test_9_14_the_same_code_on_both_databases(database_url, engine, monkeypatch)
         assert ([task.state for task in queue.tasks()], queue.purge()) == (["pending", "cancelled", "done"], 0)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_14_beside_a_tenant(database_url, engine):
     """Its map and its search path do not move the tables. Without a schema they would, and the error says so."""
@@ -63,6 +64,7 @@ def test_9_14_tables_that_are_not_found(database_url, query, schema, advice):
     assert ("migrate" in str(raised.value)) == bool(schema)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_14_tables_in_the_default_schema(empty_url, engine):
     """Somebody has migrated without the schema that the queue names."""
@@ -75,6 +77,7 @@ def test_9_14_tables_in_the_default_schema(empty_url, engine):
         queue.on(connection)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_14_the_command(command):
     """`--schema` reaches a worker's processes and its handler, and suggested commands repeat it."""
@@ -88,6 +91,7 @@ def test_9_14_the_command(command):
         assert queue.tasks()[0].result == 1
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_14_doctor(command):
     """An index of the same name in another schema does not count."""

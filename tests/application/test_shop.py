@@ -25,6 +25,7 @@ def stock_changes(engine):
         return connection.scalars(sa.text("SELECT quantity FROM stock_changes")).all()
 
 
+@pytest.mark.slow
 def test_a_handler_that_runs_twice_changes_the_stock_once(database_url, engine, tmp_path, monkeypatch):
     (tmp_path / "shop.py").write_text(PROGRAM)
     monkeypatch.setenv("SHOP_DATABASE", async_url(database_url))

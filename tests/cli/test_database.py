@@ -68,6 +68,7 @@ def test_show(command):
     assert (unknown.code, unknown.out, len(unknown.err.splitlines())) == (1, "", 1)
 
 
+@pytest.mark.slow
 def test_tables_with_a_prefix(command, receiver_url):
     """Each command finds its tables, and leaves others alone."""
     migrate(command.url, table_prefix="x_")

@@ -6,6 +6,8 @@ import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -16,6 +18,7 @@ def run(*command, **options):
     return ran.stdout
 
 
+@pytest.mark.slow
 def test_what_is_imported_is_installed_and_nothing_else():
     """The dependencies and the extras are the packages that the library imports."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

@@ -2,6 +2,8 @@
 
 import subprocess
 
+import pytest
+
 from recovery import Queue
 from recovery.agents.command import CommandHandler
 from recovery.worker import Worker
@@ -18,6 +20,7 @@ def test_a_printed_id_can_be_pasted_into_a_shell(command):
             assert pasted.decode() == message_id
 
 
+@pytest.mark.slow
 def test_draining_an_unknown_queue_warns(command):
     """A queue whose tasks have all ended is no mistake."""
     command.run("cancel", *command.send(line("a")))
@@ -35,6 +38,7 @@ def test_output_that_is_not_utf_8_is_stored_with_a_warning(command, caplog, monk
             assert (queue.task(task_id).result, "not valid UTF-8" in caplog.text) == ("Gr\ufffdn", warns)
 
 
+@pytest.mark.slow
 def test_a_function_as_the_app_may_be_a_factory(command):
     ran = command.run("work", "--app", "work_of:ok", "--once")
     assert (ran.code, "'MODULE:NAME()'" in ran.err) == (2, True)

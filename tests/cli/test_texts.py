@@ -94,10 +94,12 @@ def check_commands(command, name, reason, result):
     assert (task["payload"], task["result"]) == ({"prompt": reason}, result)
 
 
+@pytest.mark.slow
 def test_the_worst_texts_go_through_every_command(command):
     check_commands(command, "".join(PIECES), WORST, {"answer": WORST, "branch": WORST, "cost_usd": "0.50"})
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("count", [4, pytest.param(60, marks=pytest.mark.proof)])
 def test_any_text_is_unchanged_in_json_and_harmless_elsewhere(command, count):
@@ -139,6 +141,7 @@ def test_columns_line_up_behind_wide_characters(command):
     assert cells <= 80
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_json_output_has_nothing_else(command):
     (command.folder / "noisy.py").write_text("import os\ndef book(*_):\n    print('mine')\n    os.system('echo its')")

@@ -90,6 +90,7 @@ def test_a_claim_has_two_statements_at_most_and_an_empty_one_has_one(backend, qu
     assert (len(full), len(empty)) == (1 if backend == "postgresql" else 2, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queues", [QUEUES[:1], QUEUES], ids=["one queue", "30 queues"])
 @pytest.mark.parametrize("priority", [0, 9])
 def test_delayed_tasks_are_not_read(backend, queue, engine, database_url, queues, priority):
@@ -123,6 +124,7 @@ def busy(engine, monkeypatch):
     return queue
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_3_3_dead_rows_are_read_once_a_second(busy, engine, database_url):
     """Beside a transaction that keeps its snapshot."""
@@ -169,6 +171,7 @@ def test_3_3_a_busy_worker_passes_over_no_queue_and_no_priority(busy):
     assert order == ["new", "emptied", "default", "default", "emptied", "new", "emptied", "default"]
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_3_3_each_tenant_has_its_own_order(engine, database_url, monkeypatch):
     """One engine, and a search path for each tenant. What was claimed for one says nothing about the other."""
@@ -220,6 +223,7 @@ def test_3_3_a_claim_of_several_queues_locks_only_what_it_takes(queue, engine, c
     assert [[claim.payload["n"] for claim in batch] for batch in batches] == [[5], [6, 7], [8, 9]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delayed", [0, 1_001], ids=["few in time", "many in time"])
 def test_3_6_the_order_holds_among_expired_tasks(queue, clock, delayed):
     """More have expired than the claims store."""
@@ -259,6 +263,7 @@ def test_7_7_a_late_reply_is_passed_over_for_a_second_at_most(busy, database_url
     assert [claim_next() for _ in range(3)] == [102, 103, None]
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_9_20_only_early_statistics_of_the_queue_are_removed(queue, engine, database_url, monkeypatch):
     """Also if ANALYZE runs while the queue is open."""
@@ -294,6 +299,7 @@ def test_attempts_without_a_result_share_their_statements(queue, engine, clock):
     assert queue.task(acks[3].task_id).last_error.endswith("later 3 \"ü'\\")
 
 
+@pytest.mark.slow
 def test_8_7_purge_has_no_statement_for_each_task(queue, engine, clock):
     queue.send_all([Message("default", {}) for _ in range(300)])
     claims = queue.claim_batch("w", 300)
@@ -327,6 +333,7 @@ def test_autovacuum_suits_a_queue(engine):
         assert connection.exec_driver_sql(query).scalars().all() == ["outbox", "tasks"]
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_a_long_reader_of_sqlite_does_not_make_each_commit_try_a_checkpoint(database_url, monkeypatch):
     """Each attempt would sort the whole log. After the reader has ended, the log is still checkpointed."""

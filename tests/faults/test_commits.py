@@ -51,6 +51,7 @@ def test_9_3_a_process_is_killed(place, twin, method):
     place.end_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_10_1_an_answer_is_lost(place, twin, method):
     """The method is repeated if that is harmless. Any other raises CommitUnknown, whether it was stored or not."""
@@ -82,6 +83,7 @@ def test_10_1_the_repeat_learns_what_is_stored(place, open_queue, moment):
             place.queue.renew(place.first)
 
 
+@pytest.mark.slow
 def test_10_1_answers_that_are_lost_again_and_again(place, twin):
     """The library gives up after some tries, and says that it does not know."""
     with place.open(), pytest.raises(CommitUnknown):

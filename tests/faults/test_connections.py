@@ -40,6 +40,7 @@ def opened(url, clock):
     return Queue.open(url, **SETTINGS, clock=clock)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_answered", [False, True])
 @pytest.mark.parametrize("key", [None, "k"], ids=["short path", "long path"])
 def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered, key):
@@ -92,6 +93,7 @@ def use_all_connections(queue):
         list(pool.map(queue.cancel, ["unknown"] * 4 * POOL_SIZE))
 
 
+@pytest.mark.slow
 def test_10_1_a_server_that_restarts(private_postgres, own_url, clock):
     """While it is down, calls are Unavailable. Then the queue works on, though all its connections are dead."""
     with opened(own_url, clock) as queue:
@@ -106,6 +108,7 @@ def test_10_1_a_server_that_restarts(private_postgres, own_url, clock):
             assert queue.receive(envelope(stop.__name__), AUTH).duplicate
 
 
+@pytest.mark.slow
 def test_10_1_connections_that_died_in_the_pool(private_postgres, own_url, clock):
     """After a restart that nobody has noticed, the next call works."""
     with opened(own_url, clock) as queue:
@@ -176,6 +179,7 @@ def test_10_1_a_disk_that_fails_during_commit(queue, refuse, state):
         queue.receive(envelope(), AUTH)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_10_1_a_deadlock_with_the_caller(queue, engine, rival):
     """The server ends a deadlock. The library repeats its own transaction, and the caller's is not disturbed."""

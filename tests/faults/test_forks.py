@@ -54,6 +54,7 @@ def test_9_5_a_child_has_its_own_connections(queue, engine):
     assert queue.counts().received == 2
 
 
+@pytest.mark.slow
 def test_9_5_a_fork_while_other_threads_write(queue):
     """Whatever the other threads are doing at that moment, the child can write at once, and so can they."""
     stop, acknowledged = threading.Event(), []
@@ -129,12 +130,14 @@ assert os.wait()[1] == 0
 """
 
 
+@pytest.mark.slow
 def test_9_5_a_fork_that_python_is_not_told_of(queue, database_url):
     """UWSGI forks in C. Whatever the child uses first, it leaves the parent's connection alone."""
     subprocess.run([sys.executable, "-c", IN_C + FIRST_USE, database_url], check=True, timeout=60)
     assert queue.counts().received == 7
 
 
+@pytest.mark.slow
 def test_9_6_the_parent_closes_after_such_a_fork(database_url):
     """On SQLite, it must not take itself for the last user of the file."""
     subprocess.run([sys.executable, "-c", IN_C + PARENT_CLOSES, database_url], check=True, timeout=60)

@@ -307,6 +307,7 @@ def check_growth(url, seed, clock, seconds):
         measure.check(before, statistics, *crowds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "6"))))
 def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkeypatch, seed):
     if seed // 3 % 2:
@@ -314,6 +315,7 @@ def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkey
     check_growth(database_url, seed, clock, seconds)
 
 
+@pytest.mark.slow
 @only_sqlite
 @pytest.mark.parametrize("seed", range(1, int(os.environ.get(SEEDS_VARIABLE, "6")), 2))
 def test_9_20_no_call_grows_on_the_newest_sqlite(database_url, clock, seconds, seed):
@@ -321,6 +323,7 @@ def test_9_20_no_call_grows_on_the_newest_sqlite(database_url, clock, seconds, s
     check_growth(database_url.replace("sqlite:", "sqlite+pysqlite3:"), seed, clock, seconds)
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "6")) // 3))
 def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypatch, seed):

@@ -44,6 +44,7 @@ class Interrupted:
                 raise KeyboardInterrupt
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_9_5_an_interrupt_at_any_moment(backend, database_url):
     """The call has done everything or nothing. Afterwards nobody has to wait, even if the exception is kept."""

@@ -57,6 +57,7 @@ def defaults(open_queue, clock):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ConnectionRefusedError(), ValueError("503")])
 def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
     """All replies are delivered when it is back."""
@@ -68,6 +69,7 @@ def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
     assert (defaults.counts().delivery["sent"], receiver.effect_count()) == (5, 5)
 
 
+@pytest.mark.slow
 def test_everything_fails_for_an_hour(defaults, clock, caplog):
     """With a wrong key, the worker soon pauses. No task fails for good, and all are done when the key is right."""
     defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(500)], AUTH)

@@ -94,6 +94,7 @@ def engine(database_url):
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("analysed", ["never", "when empty", "when full"])
 def test_every_method_uses_its_indexes(backend, engine, clock, analysed):
     """Also by plans that were made for empty tables, and with the statistics of empty tables."""
@@ -110,6 +111,7 @@ def test_every_method_uses_its_indexes(backend, engine, clock, analysed):
     assert not found
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_compiled_statements_use_their_indexes(engine, open_queue):
     """On the queue's own connections, which have prepared them for empty tables."""
@@ -122,6 +124,7 @@ def test_compiled_statements_use_their_indexes(engine, open_queue):
     assert not found
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("analysed", ["tasks", "inbox"])
 def test_indexes_after_autovacuum_during_a_large_insert(engine, database_url, clock, analysed):
@@ -201,6 +204,7 @@ def test_8_14_the_overview_reads_no_finished_work(backend, engine, database_url,
     assert not found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("analysed", ["when empty", "when full"])
 def test_14_15_notices_and_schedules_read_no_finished_work(backend, engine, database_url, clock, analysed):
     """Neither tasks that are done, nor the notices of earlier questions."""

@@ -67,6 +67,7 @@ def test_1_4_an_error_reaches_its_own_caller_only(queue, refuse, pool):
     assert queue.counts().received == 90
 
 
+@pytest.mark.slow
 def test_1_4_an_interrupt_stops_its_own_caller_only(queue):
     """One thread is interrupted again and again, wherever it is. The others go on, and later it does too."""
     interrupts = []

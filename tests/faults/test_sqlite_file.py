@@ -63,6 +63,7 @@ def acknowledged(program: Any, url: str) -> int:
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [
@@ -89,6 +90,7 @@ def test_9_6_no_acknowledged_message_is_lost(url, program):
         engine.dispose()
 
 
+@pytest.mark.slow
 def test_9_6_reads_are_right_while_the_folder_is_read(url):
     """A program that reads the database's files makes SQLite lose its locks. Its counts must be right all the same."""
     done = processes.Event()
@@ -127,6 +129,7 @@ def test_9_8_a_replaced_file_is_opened_anew(url, tmp_path):
             assert stored_in(other) == 3
 
 
+@pytest.mark.slow
 def test_9_8_a_deleted_file_is_missed(url, tmp_path):
     """One call says that the file is gone, later ones that there is none, until there is one again."""
     with programs.open_queue(url) as queue:
@@ -179,6 +182,7 @@ def descriptors():
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
+@pytest.mark.slow
 def test_opening_many_queues_uses_up_no_descriptors(url, tmp_path):
     """A queue that was closed leaves nothing open, under whatever name of the file it was opened."""
     (tmp_path / "link.db").symlink_to(tmp_path / "recovery.db")
@@ -215,6 +219,7 @@ def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
     assert "mounted by itself" in found.stderr
 
 
+@pytest.mark.slow
 def test_9_9_no_writer_starves(url):
     """Eight processes that write without a pause get about as many transactions each, and none waits for long."""
     start, counts = processes.Barrier(8), processes.RawArray("i", 8)

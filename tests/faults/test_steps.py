@@ -58,6 +58,7 @@ def test_11_9_a_stored_cancel_is_confirmed_whatever_follows(queue):
     assert not queue.has_open(["default", "part"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_analysed", [False, True])
 def test_a_request_reads_no_other_task_that_waits(queue, backend, database_url, is_analysed):
     fill(queue.engine)

@@ -124,6 +124,7 @@ def test_8_6_a_database_that_refuses_rows(backend, open_queue, engine, receiver,
     assert secrets.found_in([*logs.texts, *(text for error in errors for text in shown(error))]) == set()
 
 
+@pytest.mark.slow
 def test_8_6_a_lost_connection(database_url, clock, secrets, logs):
     """An error about the connection says nothing about what was sent on it."""
     engine = open_engine(database_url)

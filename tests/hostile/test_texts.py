@@ -25,6 +25,7 @@ def queue(open_queue):
     return open_queue(allowed_sources={"agent-a", *TEXTS})
 
 
+@pytest.mark.slow
 def test_2_2_every_text_comes_back(queue, receiver, engine, clock):
     """In a name, an id, a payload, a result, a reason and an error. No table is changed by it."""
     queue.receive(envelope("bystander", queue="bystander"), AUTH)

@@ -4,6 +4,8 @@ import random
 import re
 from urllib.parse import urlencode
 
+import pytest
+
 from recovery import AuthContext, Envelope
 from recovery.model.filters import CRITERIA
 from recovery.model.states import TASK_ENDED
@@ -69,6 +71,7 @@ def random_filter(tasks, rng):
     return {name: value for name, value in chosen.items() if value is not None}
 
 
+@pytest.mark.slow
 def test_8_2_any_filter(open_queue, clock, remote, api, token, command):
     rng, queue = random.Random(21), open_queue(principal="q", allowed_sources=NAMES)
     fill(queue, clock, rng)

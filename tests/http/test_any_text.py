@@ -117,6 +117,7 @@ def random_pairs(rng, count):
     return zip(texts, reversed(texts), strict=True)
 
 
+@pytest.mark.slow
 def test_any_text(api, clock):
     clock.advance(time.time() - 1000)  # The page shows what has happened lately.
     rng = random.Random(21)

@@ -72,6 +72,7 @@ def test_16_1_each_run_has_its_cost_however_it_ends(either, shop, clock):
     assert str(either.explain(task_id).cost) == "$3.50 for the request"
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_16_1_a_handler_that_is_killed_or_loses_its_claim_has_its_cost(command):
     (command.folder / "costly.py").write_text(
@@ -128,6 +129,7 @@ def test_16_1_a_cost_never_falls_and_needs_a_claim(remote, shop, api):
     assert (shop.task(task_id).cost_usd, shop.task(task_id).unknown_cost_runs) == (2, 0)
 
 
+@pytest.mark.slow
 def test_16_4_once_the_budget_is_spent_no_task_of_the_request_begins(either, shop):
     root = either.send("default", {}, budget_usd=1).task_id
     claim = either.claim("w")
@@ -168,6 +170,7 @@ def test_16_4_a_worker_reports_a_task_that_fails_in_place_of_its_claim(either):
     assert len(outcomes) == 2
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_16_4_work_prints_that_the_budget_is_spent(command):
     with Queue.open(command.url, principal="me") as queue:

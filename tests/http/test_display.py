@@ -51,6 +51,7 @@ def test_1_6_a_list_has_ids_and_prompts_as_they_are_written(command, text):
     assert f"'to {text}'" in listed and f"'{text}'" in listed
 
 
+@pytest.mark.slow
 def test_1_6_a_traceback_has_no_control_characters(command):
     command.send(line("a"))
     (command.folder / "loud.py").write_text("def run(payload):\n    raise ValueError(chr(27) + '[2J')")

@@ -27,6 +27,7 @@ def decline(payload):
     raise Permanent("card declined")
 
 
+@pytest.mark.slow
 def test_3_5_the_idempotency_key_of_a_call_survives_retries(remote):
     claims = []
     app = app_of(
@@ -65,6 +66,7 @@ def test_cancel_warns_of_a_running_call(firm, command, arguments):
     assert f"'pay' (task {running.task_id[:12]}) had begun" in ran.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["failed", "cancelled"])
 def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, end):
     """Also for the call of a call, but not for one that is done, has not begun, or may be attempted again anyway."""

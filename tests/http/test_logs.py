@@ -42,6 +42,7 @@ def test_8_15_a_log_spans_attempts_is_bounded_and_is_purged(remote, queue, clock
         assert connection.exec_driver_sql("SELECT count(*) FROM task_logs").scalar() == 0
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_8_15_output_is_stored_while_a_program_runs(database_url, command, tmp_path):
     """The program ends only after it has read its own output from the database. Its text stays text."""

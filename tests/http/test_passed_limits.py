@@ -49,6 +49,7 @@ def test_2_4_the_commands(command, value, limit):
         assert (ran.code > 0, limit in ran.err, len(ran.err) < 1_000) == (True, True, True), arguments[:2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "cause"),
     [

@@ -69,6 +69,7 @@ def test_14_12_two_services_share_a_rate(api, queue, clock, database_url, rounds
             clock.advance(60)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_14_the_command_waits_and_sends_a_file_that_is_longer_than_the_rate(command, clock):
     token = command.run("token", "create", "bot", "--send", "default", "--rate", "2/second").out.strip()

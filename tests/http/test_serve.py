@@ -33,6 +33,7 @@ def tokens(database_url):
         }
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_program_sends_and_waits_while_the_worker_is_killed(command):
     """The service creates the database, runs the workers, and starts them again. The answer comes after the lease."""
@@ -58,6 +59,7 @@ def test_a_program_sends_and_waits_while_the_worker_is_killed(command):
     assert command.end(api.process).code == 0
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_nobody_sees_or_changes_what_is_not_theirs(command, tokens, unchanged):
     """Every route of the service's own description, with the token of another, a revoked one, and none."""
@@ -151,6 +153,7 @@ def test_a_worker_sees_the_result_from_which_it_goes_on(command, tokens):
     assert (status, task["result"], task["payload"]) == (200, {"commit": "c0ffee"}, None)
 
 
+@pytest.mark.slow
 def test_a_worker_with_a_token_works(command, tokens):
     """It claims, stores a checkpoint, fails, and finishes. Its claim is its own, and an operator sees everything."""
     api = Api(command)
@@ -248,6 +251,7 @@ def test_errors_say_what_to_do(command, tokens):
         assert b" 413 " in connection.recv(100)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_clients_that_wait_stop_nobody(command, tokens):
     """200 wait for a task. A POST is answered at once, and the revocation of a token ends their calls."""
@@ -270,6 +274,7 @@ def test_clients_that_wait_stop_nobody(command, tokens):
             assert b" 401 " in connection.recv(100)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_slow_clients_stop_nobody(command, tokens):
     """100 never finish their requests, and one sends for ever."""
@@ -291,6 +296,7 @@ def test_slow_clients_stop_nobody(command, tokens):
         connection.close()
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_a_database_that_is_away(command, private_postgres):
     """The service says when to send the same request again, and goes on when the database is back."""
@@ -306,6 +312,7 @@ def test_a_database_that_is_away(command, private_postgres):
     wait_for(lambda: api.call("POST", "/v1/tasks", MESSAGE, token)[0] == 202)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_page_for_people(command, tokens):
     """Only who has signed in sees it, and only what is theirs. Other sites can neither read it nor press a button."""

@@ -41,6 +41,7 @@ def failed_payroll(queue, bank):
     return request
 
 
+@pytest.mark.slow
 def test_11_8_every_way_to_retry_has_the_same_warnings(api, firm, client, command):
     request, boss = failed_payroll(firm, Bank("ann")), client("boss", operates=True)
     warnings = firm.retry_warnings([request])[request]
@@ -55,6 +56,7 @@ def test_11_8_every_way_to_retry_has_the_same_warnings(api, firm, client, comman
     assert boss.retry(request).warnings == warnings
 
 
+@pytest.mark.slow
 def test_6_13_a_worker_with_a_token_takes_named_and_kept_steps(firm, client):
     """A kept call that is not done needs the right to send it."""
     bank, mails, words = Bank("ann", "eve"), [], ["a"]

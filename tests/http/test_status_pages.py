@@ -147,6 +147,7 @@ def test_8_15_progress_that_is_cut_ends_with_a_mark(remote, text, kept):
     assert remote.logs(task_id).progress == remote.task(task_id).progress == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["queue", "on", "auth", "token", "operator"])
 @pytest.mark.parametrize("message_id", ["reminder/7", "a" * 64], ids=["plain", "like a task id"])
 def test_6_7_cancel_takes_the_callers_own_message_id(shop, engine, remote, opened_as, way, message_id):

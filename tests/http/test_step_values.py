@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from recovery import Queue
 from recovery.testing import run_request
 from tests.plugins.steps import app_of
@@ -21,6 +23,7 @@ def watched(queue):
     return task_id
 
 
+@pytest.mark.slow
 def test_8_16_steps_have_times_and_values_and_loops_are_folded(open_queue, clock):
     queue, began_at = open_queue(principal="shop"), clock.now
     story = queue.explain(watched(queue))
@@ -36,6 +39,7 @@ def test_8_16_steps_have_times_and_values_and_loops_are_folded(open_queue, clock
     assert "look" not in repr(story)
 
 
+@pytest.mark.slow
 def test_8_16_a_sender_does_not_read_the_values_of_steps(open_queue, api, monkeypatch):
     queue = open_queue(principal="shop")
     task_id = watched(queue)

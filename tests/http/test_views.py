@@ -69,6 +69,7 @@ def test_only_who_has_the_right_answers_and_only_once(api, firm, unchanged):
     assert all(words in story for words in ("boss answered yes", "secret progress <evil>", "secret output <evil>"))
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_6_9_no_page_shows_or_changes_what_is_not_theirs(api, firm, unchanged):
     """Every route of the page: for another principal, for nobody, and with a form of another site."""
@@ -200,6 +201,7 @@ def test_8_17_signing_in_leads_to_the_wanted_page_and_to_no_other_site(api, firm
     assert (stranger.status, stranger.post("/logout").hidden["next"]) == (404, "/tasks/0123456789ab")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_the_overview_has_two_questions_and_offers_no_answer_to_a_cut_one(api, firm):
     for text in ("Long " * 100 + "end?", *(f"Number {number}?" for number in range(51))):

@@ -37,6 +37,7 @@ def history(queue, task_id):
     return " ".join(change.to_state for change in changes)
 
 
+@pytest.mark.slow
 def test_6_13_a_request_runs_by_tokens_alone_and_another_principal_goes_on(client):
     shop, worker, boss = client("shop", sends_to=["release"]), client("firm", **RIGHTS), client("boss", answers=True)
     example = Firm()
@@ -63,6 +64,7 @@ def test_6_13_a_request_runs_by_tokens_alone_and_another_principal_goes_on(clien
     ]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_6_13_times_and_large_values_are_as_with_a_database(client, clock, queue):
     def handler(payload, task):
@@ -82,6 +84,7 @@ def test_6_13_times_and_large_values_are_as_with_a_database(client, clock, queue
     assert queue.task(task_id).result == ["é" * 5_000, "Because."]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_6_13_a_worker_takes_only_the_steps_that_its_token_allows(client, api, queue, unchanged):
     worker = client("firm", **RIGHTS)
@@ -109,6 +112,7 @@ def test_6_13_a_worker_takes_only_the_steps_that_its_token_allows(client, api, q
     assert {api.call("POST", f"/v1/claims/{verb}", once, token)[0] for verb in ("steps", "once")} == {409}
 
 
+@pytest.mark.slow
 def test_6_14_who_may_answer(client, queue):
     worker, boss = client("firm", **RIGHTS), client("boss", answers=True)
     request = started(worker, lambda _, task: task.ask("boss", "Publish?", ["yes", "no"]))
@@ -187,6 +191,7 @@ def test_bulk_commands_leave_calls_to_their_callers(firm, command):
     assert not firm.has_open(["release", "code"])
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_chain_and_from_start_reach_the_service(client, api, token, command):
     worker = client("firm", **RIGHTS)

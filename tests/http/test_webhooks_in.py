@@ -299,6 +299,7 @@ def test_14_2_one_of_several_signatures_is_enough(api, queue):
     assert post(api, hook, {}, "m-1", **headers)[0] == 202
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_7_a_refusal_during_an_outage_is_recorded_afterwards(api, queue):
     hook = github(queue)

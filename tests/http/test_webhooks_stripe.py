@@ -78,6 +78,7 @@ def test_14_18_a_refusal_is_recorded_under_the_id_in_the_body(api, queue):
     assert refused(queue) == ["", "early", "more"]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_18_a_refusal_during_an_outage_has_its_id(api, queue):
     hook = stripe(queue)

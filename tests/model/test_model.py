@@ -221,6 +221,7 @@ def compare(row, expected, steps):
     assert [step.fence for step in steps if step.to_state in ("running", "sending")] == list(range(1, row.fence + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_3_to_7_random_calls(open_queue, engine, receiver, clock, seed):
     """Whatever is called in whatever order, the states, claims and replies are those of the contract."""

@@ -153,6 +153,7 @@ def histories(new_migrated, monkeypatch, seed):
         yield both
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.proof) for seed in range(1, 6))])
 def test_9_17_both_paths_leave_the_same_tables(histories):
     short, long = histories

@@ -1,7 +1,5 @@
 """All engines of a test process share their compiled statements. Otherwise every test compiles the same SQL again."""
 
-import functools
-
 import pytest
 import sqlalchemy as sa
 
@@ -24,13 +22,7 @@ def shared_key(key):
 
 @pytest.fixture(scope="session", autouse=True)
 def share_compiled_statements():
-    cache, create = SharedCache(3000), sa.Engine.__init__
-
-    @functools.wraps(create)
-    def create_with_cache(engine, *arguments, **options):
-        create(engine, *arguments, **options)
-        engine._compiled_cache = cache
-
+    cache = SharedCache(3000)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sa.Engine, "__init__", create_with_cache)
+        patch.setattr(sa.Engine, "_compiled_cache", property(lambda _: cache, lambda *_: None), raising=False)
         yield

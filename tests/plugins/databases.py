@@ -33,16 +33,17 @@ def backends_wanted() -> tuple[str, ...]:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect what needs a database that is not wanted."""
-    deselected = [item for item in items if not _backend_of(item) <= set(backends_wanted())]
-    items[:] = [item for item in items if item not in deselected]
+    deselected = [item for item in items if backend_of(item) not in (None, *backends_wanted())]
+    items[:] = [item for item in items if backend_of(item) in (None, *backends_wanted())]
     config.hook.pytest_deselected(items=deselected)
 
 
-def _backend_of(item: pytest.Item) -> set[str]:
+def backend_of(item: pytest.Item) -> str | None:
+    """The database that a test runs on, if it needs one."""
     if {"postgres_server", "private_postgres"} & set(getattr(item, "fixturenames", ())):
-        return {"postgresql"}
+        return "postgresql"
     params = item.callspec.params if hasattr(item, "callspec") else {}
-    return {params["backend"]} if "backend" in params else set()
+    return params.get("backend")
 
 
 @pytest.fixture(scope="session", params=backends_wanted())

@@ -57,6 +57,7 @@ def gateway(database_url, token, clock, monkeypatch):
         yield made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fork", ["in Python", "in C"])
 def test_each_process_keeps_one_connection_of_its_own(gateway, fork):
     subprocess.run([sys.executable, "-c", FORKS, gateway.url, fork], cwd=ROOT, check=True, timeout=60)
@@ -97,6 +98,7 @@ def test_a_redirect_is_not_followed(gateway):
     assert len(gateway.requests) == 1
 
 
+@pytest.mark.slow
 def test_wait_asks_again_when_a_proxy_ends_a_long_poll(gateway, queue):
     """But an outage is reported, and a change whose answer a proxy gave up on is in doubt."""
     ended = []
@@ -131,6 +133,7 @@ def test_a_refusal_after_a_lost_answer_leaves_the_doubt(gateway, problem):
             remote.send("default", {})
 
 
+@pytest.mark.slow
 def test_healthz_answers_under_any_name_without_a_token(api, engine):
     assert api.call("GET", "/healthz", Host="pod-7:8040") == (200, {"status": "ok"})
     assert api.call("GET", "/openapi.json", Host="pod-7:8040")[0] == 400
@@ -139,6 +142,7 @@ def test_healthz_answers_under_any_name_without_a_token(api, engine):
     wait_for(lambda: api.call("GET", "/healthz")[0] == 503)
 
 
+@pytest.mark.slow
 def test_a_token_is_replaced_while_its_worker_works(api, queue, token, tmp_path, monkeypatch):
     """The result is stored. So is what its agent sends, whose tools open the worker's URL."""
     file = tmp_path / "token"

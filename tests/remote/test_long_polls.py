@@ -3,11 +3,14 @@
 import asyncio
 import threading
 
+import pytest
+
 from recovery import AsyncQueue, Queue
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Api
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_9_12_a_remote_worker_is_woken_and_nothing_is_claimed(command, monkeypatch):
     """The long poll needs the right to work on the queues. A coroutine that waits for the result is woken, too."""

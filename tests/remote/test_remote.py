@@ -62,6 +62,7 @@ def remote(api, make_token, monkeypatch):
         yield queue
 
 
+@pytest.mark.slow
 def test_a_queue_without_the_database(remote, command):
     """It sends, works, waits and reads as with the database."""
     later = {"delay": 60, "priority": 3, "reply_to": None, "max_attempts": 1}
@@ -104,6 +105,7 @@ def test_a_queue_without_the_database(remote, command):
         ]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_errors_are_those_of_the_contract(remote, api, monkeypatch):
     """Whether the service finds them or the queue itself. What needs the database says so."""
@@ -160,6 +162,7 @@ def test_a_handler_sends_where_its_token_may_not(remote):
     assert "may not send" in remote.task(task_id).reason
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_answers_get_lost(remote, api):
     """What can be repeated is sent again, and stored once."""
@@ -194,6 +197,7 @@ def check_end_after_revoking(elsewhere, command, worker):
     assert (ended.code, "revoked" in ended.err) == (2, True)
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("lease_seconds", [2])
 def test_a_token_is_revoked_while_its_worker_works(elsewhere, command):
@@ -241,6 +245,7 @@ def test_the_service_is_away_while_an_agent_works(elsewhere, api, remote):
     assert remote.tasks()[0].result == "fixed"
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_commands_with_a_token(elsewhere, command):
     """They need no name, and can do no more than the token allows. When it is revoked, the worker ends."""

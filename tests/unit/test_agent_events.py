@@ -150,6 +150,7 @@ def damaged(value, chance):
     return [damaged(part, chance) for part in value] if isinstance(value, list) else value
 
 
+@pytest.mark.slow
 def test_any_output_gives_a_report_that_can_be_stored():
     """Events with wrong types in any place, cut off, between random bytes."""
     chance = random.Random(1)

@@ -82,6 +82,7 @@ def evidence(tmp_path_factory):
     return checked_run(f"sqlite:///{folder}/recovery.db", folder).evidence
 
 
+@pytest.mark.slow
 def test_nothing_is_wrong_with_a_good_run(database_url, tmp_path):
     """It breaks no rule, and its history has neither payloads nor results."""
     verdict = checked_run(database_url, tmp_path)

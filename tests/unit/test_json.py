@@ -6,6 +6,7 @@ import hashlib
 import itertools
 import json
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ def canonical(value):
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_2_3_2_9_and_2_11_any_payload(backend, queue):
     """The worker gets what was sent; ids and fingerprints can be computed by anybody from the contract alone."""
@@ -59,6 +61,7 @@ def test_2_3_2_9_and_2_11_any_payload(backend, queue):
     check()
 
 
+@pytest.mark.slow
 @only_sqlite
 def test_2_2_any_message_id(backend, queue):
     """A message id is either refused, or found again under the same bytes."""

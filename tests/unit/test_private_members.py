@@ -3,6 +3,8 @@
 import ast
 import re
 
+import pytest
+
 from tests.plugins.commands import ROOT
 
 INSIDE = ("queue", "remote", "compat")
@@ -21,6 +23,7 @@ def test_the_check_finds_private_members():
     assert list(private_uses(source)) == ["self._queue._runner", "sync_queue(app)._finish", "Queue._beside"]
 
 
+@pytest.mark.slow
 def test_no_private_member_of_a_queue_is_used_outside_its_folders():
     package = ROOT / "recovery"
     files = [file for file in package.rglob("*.py") if file.relative_to(package).parts[0] not in INSIDE]

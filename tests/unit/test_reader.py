@@ -42,6 +42,7 @@ def read(data, size):
     return json.dumps(payloads), None
 
 
+@pytest.mark.slow
 @seeded
 @given(PAYLOADS, ENCODINGS, st.sampled_from(["\n", "\r\n", "\r"]), st.integers(1, 50), st.booleans())
 def test_every_form_gives_the_same_messages(payloads, encoding, newline, size, escapes):

@@ -61,6 +61,7 @@ def test_9_1_in_the_callers_transaction(empty_url, database_url, driver, options
         assert queue.send("default", {}).task_id == queue.claim("worker").task_id
 
 
+@pytest.mark.slow
 @each(ENGINES + AUTOCOMMIT)
 def test_9_1_without_a_transaction_it_is_all_or_nothing(empty_url, driver, options):
     engine = plain_engine(empty_url, driver, **options)
@@ -165,6 +166,7 @@ def test_9_1_a_schema(backend, empty_url, tmp_path, way):
         assert table_names(empty_url) == ["tasks"]
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("release", samples.REVISIONS)
 def test_9_1_an_upgrade_in_a_schema(empty_url, release, monkeypatch):
@@ -185,6 +187,7 @@ def test_9_1_a_search_path_without_a_schema(empty_url):
     assert "recovery migrate" not in str(raised.value)
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_1_a_role_that_may_not_create_schemas(empty_url):
     """It can use a schema that was made for it."""

@@ -48,6 +48,7 @@ def test_9_1_the_tables_are_those_of_the_schema(engine, migrated_catalog):
     assert catalog(engine) == [entry for entry in migrated_catalog if "recovery_version" not in entry]
 
 
+@pytest.mark.slow
 def test_9_1_many_processes_at_once(engine, empty_url, migrated_catalog):
     """Several processes may call it on an empty database. All succeed."""
     children = [fork(partial(migrate, empty_url)) for _ in range(PROCESSES)]
@@ -88,6 +89,7 @@ def alembic(*arguments, **environment):
     return ended.stdout
 
 
+@pytest.mark.slow
 def test_9_1_alembic_upgrade_head(engine, empty_url, migrated_catalog):
     """Whoever runs migrations by hand gets the same tables, and again changes nothing."""
     alembic("-x", f"url={empty_url}", "upgrade", "head")
@@ -95,6 +97,7 @@ def test_9_1_alembic_upgrade_head(engine, empty_url, migrated_catalog):
     assert catalog(engine) == migrated_catalog
 
 
+@pytest.mark.slow
 def test_9_1_alembic_stops_at_a_revision(engine, empty_url, migrated_catalog):
     """The rest can follow later."""
     alembic("-x", f"url={empty_url}", "upgrade", "0001")
@@ -104,6 +107,7 @@ def test_9_1_alembic_stops_at_a_revision(engine, empty_url, migrated_catalog):
     assert catalog(engine) == migrated_catalog
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["alembic", "recovery"])
 def test_9_1_sql(engine, empty_url, migrated_catalog, command):
     """The printed statements create the same tables. Nothing is changed when they are printed."""
@@ -121,6 +125,7 @@ def test_9_1_sql(engine, empty_url, migrated_catalog, command):
     assert catalog(engine) == migrated_catalog
 
 
+@pytest.mark.slow
 def test_9_1_a_prefix_beside_other_tables(engine, empty_url):
     """With a prefix, tables of the same names and a host application's own `alembic_version` stay as they are."""
     run(engine, "CREATE TABLE tasks (id integer)", "CREATE TABLE alembic_version (version_num text)")

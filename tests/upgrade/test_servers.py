@@ -27,6 +27,7 @@ def tables_of_app(url):
     return sa.inspect(plain_engine(url)).get_table_names("app")
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("way", ["connection", "sql"])
 def test_9_1_new_tables_go_beside_the_old_ones(empty_url, way):
@@ -42,6 +43,7 @@ def test_9_1_new_tables_go_beside_the_old_ones(empty_url, way):
         assert queue.doctor() == []
 
 
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("stray", ["task_costs", "task_schedules"])
 def test_9_1_migrate_says_how_to_repair_tables_that_are_split(empty_url, stray):
@@ -54,6 +56,7 @@ def test_9_1_migrate_says_how_to_repair_tables_that_are_split(empty_url, stray):
     assert (migrate(empty_url), tables_of_app(empty_url)) == (VERSION, [])
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_9_1_doctor_says_how_to_repair_tables_that_are_split(empty_url):
     """Under the path that has split them they work, and can be upgraded. Another queue's tables are no strays."""

@@ -89,6 +89,7 @@ def test_nothing_is_gone(release):
     assert [line for line in gone if not any(pattern.match(line) for pattern in exempt)] == []
 
 
+@pytest.mark.slow
 def test_every_module_can_be_imported():
     """An old path gives the module itself, and `recovery.migrate` stays the function."""
     for file in SURFACES.glob("*.modules.txt"):

@@ -111,6 +111,7 @@ def test_13_10_a_removed_cron_ends_with_its_last_worker(queue, clock):
     assert stored(queue) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_13_10_two_expressions_fire_each_of_their_times_once(queue, clock, seed):
     workers = [started(queue, code(cron=f"*/{step} * * * *", max_attempts=step)) for step in (2, 3)]
@@ -120,6 +121,7 @@ def test_13_10_two_expressions_fire_each_of_their_times_once(queue, clock, seed)
     assert fired(queue) == [f"01:{minute:02}" for minute in (2, 3, 4, 6, 8, 9, 10, 12)]
 
 
+@pytest.mark.slow
 def test_13_10_workers_that_race_neither_lose_nor_double_a_time(queue, clock, caplog, rounds=10):
     """Each has other code, and they all look at the same moment."""
     apps = [code(cron=EACH_MINUTE), code(cron="0-59 * * * *"), code("clean", aliases=["tidy"], cron=EACH_MINUTE)]
@@ -176,6 +178,7 @@ def test_13_11_a_former_name_can_be_used_again(queue):
     assert stored(queue) == [(RENAMED, "@daily", None), (NAME, "@hourly", None)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"name": "other"}, {"queue": "moved"}])
 def test_13_10_a_schedule_that_is_left_behind_is_named(queue, clock, caplog, options):
     """But not while a worker declares it."""

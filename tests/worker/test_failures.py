@@ -116,6 +116,7 @@ def test_4_28_a_task_that_fails_for_its_budget_is_reported(shop, way):
     assert reported == [("budget spent", "spend", True)]
 
 
+@pytest.mark.slow
 def test_4_28_an_ending_that_the_service_refuses_is_reported(queue, remote):  # noqa: F811
     app = App()
     failures = failures_of(app)

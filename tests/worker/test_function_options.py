@@ -82,6 +82,7 @@ def test_4_27_attempts_of_other_workers_count(shop, clock):
     assert (runs, shop.task(task_id).reason) == ([], "attempts exhausted")
 
 
+@pytest.mark.slow
 def test_4_27_with_a_token(queue, remote):  # noqa: F811
     app = App()
     failing_charge(app.task, 12)

@@ -211,6 +211,7 @@ def test_4_21_an_unknown_name_is_put_off_at_no_cost(queue, app, clock):
     assert (queue.task(task_id).result, attention(queue)) == ("renamed", {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("error", "attempts"), [(OSError, 5), (Postponed, 0)])
 def test_4_21_a_failing_function_pauses_only_itself(queue, app, clock, error, attempts):
     """Its other tasks keep their attempts, and run once it works again."""

@@ -64,6 +64,7 @@ def lose_a_claim(open_queue, engine, clock):
     return lose
 
 
+@pytest.mark.slow
 def test_4_15_a_worker_makes_room_only_while_the_task_needs_it(queue, lose_a_claim, app, clock):
     with running(queue, app) as worker:
         lost = lose_a_claim("mail")

@@ -86,6 +86,7 @@ def queue(command):
         yield queue
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("configures", ["", "1"])
 def test_4_29_all_that_the_worker_writes_is_json(command, queue, configures):
@@ -98,6 +99,7 @@ def test_4_29_all_that_the_worker_writes_is_json(command, queue, configures):
     assert (ran.out, "hunter2" in ran.err) == ("", False)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_29_dict_config_silences_no_warning(command, queue):
     queue.send("default", {"recovery:function": "pay"})
@@ -106,6 +108,7 @@ def test_4_29_dict_config_silences_no_warning(command, queue):
     assert "of pay is pending after attempt 1" in ran.err
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_29_a_null_handler_hides_no_warning(command, queue):
     queue.send("default", {"recovery:function": "pay"})

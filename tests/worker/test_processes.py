@@ -45,6 +45,7 @@ def queue(command):
         yield queue
 
 
+@pytest.mark.slow
 def test_4_15_one_task_in_200_kills_its_process(command, queue):
     """It fails, the others are done at their first attempt, and the last process runs `atexit`."""
     command.send(*(line(f"m-{n}", payload={"n": n}, max_attempts=2) for n in range(200)))
@@ -65,6 +66,7 @@ def test_4_15_a_task_that_may_run_once_fails_beside_the_killer(command, queue):
     ] * 2
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_14_a_thread_outlives_its_timeout(command, queue):
     """Its task runs again only when its process is dead, and its neighbour loses no attempt."""

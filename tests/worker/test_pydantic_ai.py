@@ -2,10 +2,13 @@
 
 import re
 
+import pytest
+
 from recovery.testing import run_request, temporary_queue
 from tests.plugins.commands import ROOT
 
 
+@pytest.mark.slow
 def test_11_12_each_turn_of_the_model_and_each_tool_runs_once():
     """The model calls two tools in one turn. Each waits for a person, so the handler runs five times."""
     # Its import takes over a second, and every process collects this module.

@@ -48,6 +48,7 @@ def queue(command):
         yield queue
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [("--queue", "default"), ("--slots", 3)])
 def test_4_30_a_process_is_replaced_after_its_tasks(command, queue, options):
     names = ["default"] * 7 if "--queue" in options else ["default", "mail"] * 3 + ["mail"]
@@ -57,6 +58,7 @@ def test_4_30_a_process_is_replaced_after_its_tasks(command, queue, options):
     assert (command.folder / "stopped").read_text() == "stopped\n" * 2
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_30_on_stop_runs_beside_a_thread_that_does_not_end(command, queue):
     task_id = queue.send("default", {"recovery:function": "export"}).task_id
@@ -68,6 +70,7 @@ def test_4_30_on_stop_runs_beside_a_thread_that_does_not_end(command, queue):
     assert (queue.task(task_id).state, queue.task(task_id).attempts) == ("pending", 0)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_28_the_hook_runs_after_a_stop_even_if_the_import_is_slow(command, queue):
     queue.send("default", {"recovery:function": "export"}, max_attempts=1)
@@ -79,6 +82,7 @@ def test_4_28_the_hook_runs_after_a_stop_even_if_the_import_is_slow(command, que
     assert (command.folder / "failed-export").read_text() == "True: its worker was stopped"
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
     task_id = queue.send("default", {"recovery:function": "export"}, max_attempts=1).task_id

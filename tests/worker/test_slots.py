@@ -267,6 +267,7 @@ def test_5_4_and_5_5_delay(queue, clock, verb, arguments, attempt):
     assert queue.claim("w").attempt == attempt
 
 
+@pytest.mark.slow
 def test_4_12_hundreds_of_slots(open_queue):
     """On a server, two exchanges overlap. Still each task runs once, within the slots, and an isolated one alone."""
     queue = open_queue(clock=None, lease_seconds=600)

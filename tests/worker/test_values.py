@@ -292,6 +292,7 @@ later.message(Visit(day, at), (Visit(day, at),) * 2)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["", "import pydantic", "from pydantic import TypeAdapter"])
 def test_4_20_the_first_message_can_be_made_in_frozen_time(before):
     """In a new process, because it matters how much of pydantic was imported before."""

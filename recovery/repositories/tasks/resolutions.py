@@ -83,8 +83,8 @@ class ResolutionRepository(Repository):
         row = self.leases.lock_one(latest.task_id) if latest.task_id in failed_calls else None
         if row is None or not has_ended_badly(row):
             raise WrongState(
-                "A call gets a result only if its request has failed for it, or was cancelled. This call is "
-                f"{latest.state}, and its request is {request.state}. See: {suggested('show', prefix)}"
+                "A call can be given a result only if its request failed because of it or was cancelled. "
+                f"This call is {latest.state}, and its request is {request.state}. See: {suggested('show', prefix)}"
             )
         task_id = self._give_result(row, result, by, why)
         others = self._failed_calls(request)

@@ -33,6 +33,7 @@ def remains(url):
     return names
 
 
+@pytest.mark.slow
 def test_every_scenario_writes_its_report_and_removes_its_tables(empty_url, tmp_path_factory, monkeypatch):
     """A table for people, JSON for programs, and nothing left in the database."""
     folder = tmp_path_factory.mktemp("reports")
@@ -45,6 +46,7 @@ def test_every_scenario_writes_its_report_and_removes_its_tables(empty_url, tmp_
         assert len(medians(points)) == page.count("| SQLite |") + page.count("| PostgreSQL |")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -79,6 +81,7 @@ def test_a_value_that_some_rounds_lack_is_kept():
     assert medians(points) == medians(points[::-1]) == [{"use": "a", "cpu_ms": 5.0, "wal_bytes": 2.0}]
 
 
+@pytest.mark.slow
 def test_the_installed_command_runs_without_a_server(tmp_path):
     """`recovery bench contention` measures a temporary SQLite file if no database is named."""
     command = [sys.executable, "-m", "recovery", "bench", "contention", *SMALL]
@@ -89,6 +92,7 @@ def test_the_installed_command_runs_without_a_server(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_without_matplotlib_only_the_picture_is_missing(tmp_path, monkeypatch, capsys):
     """The rest of the report is written, and a sentence says what to install."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
@@ -143,6 +147,7 @@ def test_only_a_limit_keeps_pgqueuer_to_ten_jobs(capsys):
     assert all(1 < count <= 10 for count in at_once.values())
 
 
+@pytest.mark.slow
 def test_the_earlier_release_is_what_runs(tmp_path, capsys):
     """If it cannot run, the installed release is not measured under its name."""
     (tmp_path / "recovery").mkdir()

@@ -29,6 +29,7 @@ def recovery(tmp_path, tmp_path_factory):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [

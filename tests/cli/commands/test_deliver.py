@@ -1,9 +1,12 @@
 from typing import Any
 
+import pytest
+
 from recovery import Queue, Receiver
 from tests.plugins.commands import line, on_sqlite, wait_for
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_each_reply_is_delivered_once(command, receiver_url):
     """`--once` delivers one reply, `--drain` the others."""
@@ -16,6 +19,7 @@ def test_each_reply_is_delivered_once(command, receiver_url):
         assert receiver.effect_count() == 3
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_what_the_receiver_answers(command, receiver_url):
     """A reply may be there already, even with other content; then it is dead."""
@@ -31,6 +35,7 @@ def test_what_the_receiver_answers(command, receiver_url):
     assert see == f"         See: recovery show {second[:12]}"
 
 
+@pytest.mark.slow
 def test_several_receivers(command, receiver_url, new_migrated):
     """Each gets the replies to its own name, and a receiver that is away holds up no other."""
     command.send(*[line(name, deadline=1, reply_to=None if name == "none" else "agent-a") for name in ("a", "none")])
@@ -47,6 +52,7 @@ def test_several_receivers(command, receiver_url, new_migrated):
             assert receiver.effect_count() == 1
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_an_effect_for_each_reply(command, receiver_url):
     """`--apply` names the function that is called in the receiver's transaction. `--as` chooses the replies."""

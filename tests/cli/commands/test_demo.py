@@ -8,6 +8,7 @@ from tests.plugins.commands import on_sqlite
 from tests.plugins.databases import only_postgresql
 
 
+@pytest.mark.slow
 def test_the_demo(command, empty_url):
     """Each step happens, in tables that are gone afterwards."""
     ran = command.run("demo", "--url", empty_url)
@@ -20,6 +21,7 @@ def test_the_demo(command, empty_url):
     engine.dispose()
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_the_demo_without_a_database(command, tmp_path):
     """It uses a temporary file, which is removed."""

@@ -3,6 +3,8 @@
 import contextlib
 import urllib.request
 
+import pytest
+
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.ports import free_port
 
@@ -24,6 +26,7 @@ def send(command, function, *options):
     return command.run("send", "--as", "me", "--payload", f'{{"recovery:function": "{function}"}}', *options)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_lists_and_metrics_show_the_function(command):
     """Also after its process has died. Counters begin at 0, and a name that a sender makes up gets none."""

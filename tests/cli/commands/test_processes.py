@@ -43,6 +43,7 @@ def _handlers(command: Command) -> None:
     (command.folder / "odd.py").write_text(HANDLERS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", [0, 1, 2])
 def test_a_handler_that_ends_its_process_does_not_end_the_worker(command: Command, code: int) -> None:
     command.send(*(line(f"m-{n}", payload={"n": code}, max_attempts=1) for n in range(2)))
@@ -50,6 +51,7 @@ def test_a_handler_that_ends_its_process_does_not_end_the_worker(command: Comman
     assert (ran.code, command.counts().ended["failed"]) == (1, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("function", "result"), [("forks", 7), ("pool", [1, 2])])
 def test_handlers_can_fork(command: Command, function: str, result: object) -> None:
     command.send(line("m-1"))
@@ -57,6 +59,7 @@ def test_handlers_can_fork(command: Command, function: str, result: object) -> N
     assert command.run("wait", "m-1", "--timeout", "0", "--json").json_lines()[0]["result"] == result
 
 
+@pytest.mark.slow
 def test_a_killed_handler_is_released_after_a_signal(command: Command) -> None:
     command.send(*(line(f"m-{n}") for n in range(3)))
     worker = command.start("work", "--handler", "odd:ignores", "--concurrency", "3", "--grace", "0")
@@ -66,6 +69,7 @@ def test_a_killed_handler_is_released_after_a_signal(command: Command) -> None:
     assert command.counts().open["pending"] == 3
 
 
+@pytest.mark.slow
 def test_timeout_of_a_handler_that_lets_no_thread_run(command: Command) -> None:
     command.send(line("m-1", max_attempts=1))
     command.run("work", "--handler", "odd:keeps_python", "--once", "--timeout", "0.5")

@@ -56,6 +56,7 @@ def test_a_message_is_stored_before_the_next_is_read(command):
     assert (ran.code, "Traceback" in ran.err) == (130, False)
 
 
+@pytest.mark.slow
 def test_send_a_text_and_wait_for_the_answer(command):
     """Standard output has the answer alone."""
     sender = command.start("send", "--as", "me", "--to", "code", "--wait", "Fix it.")
@@ -66,6 +67,7 @@ def test_send_a_text_and_wait_for_the_answer(command):
     assert (ran.code, ran.out) == (0, "I have done this: Fix it.\n")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_wait(command):
     """It prints the result, or says why there is none."""

@@ -10,6 +10,7 @@ from tests.plugins.commands import line, on_sqlite
 from tests.plugins.queues import AUTH, envelope
 
 
+@pytest.mark.slow
 def test_status(command):
     """It shows each queue and worker, and what needs attention, each with the command that helps."""
     command.send(line("a", max_attempts=1), line("b", queue="code"), line("late", deadline=1))
@@ -24,6 +25,7 @@ def test_status(command):
     assert (facts["received"], facts["open"], facts["queues"][0]["queue"]) == (3, {"pending": 1, "running": 0}, "code")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_watch(command):
     """It shows the same again and again, until Ctrl-C."""
@@ -35,6 +37,7 @@ def test_watch(command):
     assert (ran.code, ran.err) == (0, "")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_pause(command):
     """No task of a paused queue is claimed."""
@@ -59,6 +62,7 @@ def test_keep(command, backend):
     assert command.run("restored").code == 0
 
 
+@pytest.mark.slow
 def test_doctor(command, backend):
     """It says nothing of a healthy database. What is wrong has a severity and a command, and an exit code."""
     command.send(*[line(f"m-{number}") for number in range(5)])

@@ -1,9 +1,12 @@
 """`recovery list`, `retry` and `cancel`."""
 
+import pytest
+
 from recovery import Receiver
 from tests.plugins.commands import line, on_sqlite
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_failed_tasks_run_again(command):
     """`list` shows what failed and why, `retry` runs it again, and then it is no longer listed as failed."""
@@ -61,6 +64,7 @@ def test_filters(command):
         assert (ran.code, ran.out) == (2, "")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_replay(command, receiver_url):
     """A reply that was refused is delivered again when its receiver is mended."""

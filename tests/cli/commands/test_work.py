@@ -23,6 +23,7 @@ def stored(command, task_id):
         return queue.task(task_id)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_handler_returns_the_result(command):
     """What it prints goes to standard error. Without a task, `--once` ends at once."""
@@ -58,6 +59,7 @@ def test_a_handler_that_fails(command, function, state, printed, kept):
     assert (task.reason or task.last_error).startswith(kept)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_drain(command):
     """It goes on after a failure, and then exits with 1."""
@@ -67,6 +69,7 @@ def test_drain(command):
     assert command.run("work", "--handler", "work_of:ok", "--queue", "other", "--drain").code == 0
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_several_processes(command):
     """They work at the same time, each on a task of its own, and none gets the URL of the database."""
@@ -78,6 +81,7 @@ def test_several_processes(command):
         assert [task.result for task in queue.tasks()] == [["none", True]] * 3
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(
     ("function", "reason"),
@@ -116,6 +120,7 @@ def test_a_handler_that_cannot_be_used(tmp_path, monkeypatch, name, reason):
     assert SECRET not in str(refused.value)
 
 
+@pytest.mark.slow
 def test_the_task_of_a_killed_worker_goes_to_another(command):
     """A long task keeps its claim as long as its worker lives. `--drain` waits for it."""
     command.send(line("a"))
@@ -128,6 +133,7 @@ def test_the_task_of_a_killed_worker_goes_to_another(command):
     assert command.counts().ended["done"] == 1
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_task_that_is_cancelled_meanwhile(command):
     """The worker says that it has lost its claim, and the task stays cancelled."""
@@ -140,6 +146,7 @@ def test_a_task_that_is_cancelled_meanwhile(command):
     assert stored(command, task).state == "cancelled"
 
 
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize(
     ("number", "function"),
@@ -157,6 +164,7 @@ def test_a_signal_releases_the_task(command, number, function):
     assert command.counts().open == {"pending": 1, "running": 0}
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_second_signal_ends_a_handler_that_does_not_end(command):
     """The worker does not wait any longer, and gives the task back."""
@@ -171,6 +179,7 @@ def test_a_second_signal_ends_a_handler_that_does_not_end(command):
     assert command.counts().open == {"pending": 1, "running": 0}
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_handler_may_end_its_task_after_a_signal(command):
     """It has some seconds, and no other task is claimed."""
@@ -184,6 +193,7 @@ def test_a_handler_may_end_its_task_after_a_signal(command):
     assert command.counts().open == {"pending": 1, "running": 0}
 
 
+@pytest.mark.slow
 @only_postgresql
 def test_a_worker_starts_before_its_database(command, private_postgres):
     """It waits, says so once, and begins when the database is there."""
@@ -199,6 +209,7 @@ def test_a_worker_starts_before_its_database(command, private_postgres):
     assert (ran.code, ran.err.count("Retrying in a second")) == (0, 0)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_metrics(command):
     """Prometheus reads them, as they are at that moment."""
@@ -219,6 +230,7 @@ def test_metrics(command):
     assert command.end(process).code == 0
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_a_handler_sends_tasks_in_nobodys_name(command):
     """The worker says what is missing, and releases the task. With --as, it is done."""

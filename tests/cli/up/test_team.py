@@ -69,6 +69,7 @@ def test_a_file_that_is_not_toml(command):
     assert "line 1" in refusal(command, "[a\n")
 
 
+@pytest.mark.slow
 def test_all_mistakes_are_reported_at_once(command):
     """Those of keys and values, and those that show only when code is imported. No database is created."""
     text = f"""
@@ -153,6 +154,7 @@ def test_the_usage_line_has_the_file(command):
     assert "[TEAM.toml]" in command.run("up", "--help").out.splitlines()[0]
 
 
+@pytest.mark.slow
 def test_errors_fit_the_file(command):
     assert 'in `program`, for example: ["grok", ' in refusal(command, 'serve = false\n[a]\nagent = "acp"')
     hook = '[webhook.w]\nkind = "github"\nto = "default"\nsecret-file = "w.secret"'
@@ -171,6 +173,7 @@ def test_tables_that_lead_nowhere_get_a_warning(command, monkeypatch):
     assert warned(f'serve = false\n{GOOD}queue = "other"\n{rest}as = "ww"') == expected
 
 
+@pytest.mark.slow
 def test_a_table_of_limits_is_checked_and_a_worker_may_still_be_named_limit(command, monkeypatch):
     assert "[limit.mail] rate: Write rate like" in refusal(command, f'{GOOD}[limit.mail]\nrate = "0/minute"\n')
     monkeypatch.chdir(command.folder)
@@ -184,6 +187,7 @@ def test_a_missing_default_database_says_how_to_name_another(command):
     assert "--url or RECOVERY_URL" in command.run("status").err
 
 
+@pytest.mark.slow
 def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
     file = command.folder / "sub" / "team.toml"
     file.parent.mkdir()

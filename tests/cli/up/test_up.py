@@ -10,6 +10,7 @@ from tests.plugins.service import Api
 pytestmark = on_sqlite
 
 
+@pytest.mark.slow
 def test_a_handler_that_cannot_be_loaded(command):
     """Messages are still stored, and the worker starts once the handler is repaired."""
     (command.folder / "broken.py").write_text("def run(:")

@@ -81,7 +81,7 @@ def test_11_26_a_request_goes_on_once_no_failed_call_is_left(queue, order):
     request = run_to_end(queue, app).task_id
     ann, bob, eve = sent(queue, "pay")
     for wrong in (bob, sent(queue, "payroll")[0]):
-        with pytest.raises(WrongState, match="only if its request has failed for it"):
+        with pytest.raises(WrongState, match="only if its request failed because of it"):
             queue.resolve(wrong.task_id, "no")
     first, second = (ann, eve)[::order]
     resolved = queue.resolve(first.task_id, f"found {first.payload['to']}")
@@ -115,7 +115,7 @@ def test_11_26_a_call_that_its_request_has_not_failed_for(queue, state):
 
     started(queue, handler, max_attempts=1)
     run_claimable(queue, app_of(pay=Bank("ann").pay, **({"request": handler} if state == "caught" else {})))
-    with pytest.raises(WrongState, match="has failed for it"):
+    with pytest.raises(WrongState, match="failed because of it"):
         queue.resolve(sent(queue, "pay")[0].task_id, 1)
 
 

@@ -9,14 +9,11 @@ from dataclasses import dataclass
 
 import pytest
 
-from recovery import App, ManualClock, Message, Queue, handlers
+from recovery import App, Message, Queue, handlers
 from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.steps import app_of, attention, run_to_end
-
-NOTICES_SOON = {"clock": ManualClock(), "lease_seconds": 0.06}
-"""By this clock the lease never expires, and a short one makes the worker look for a cancellation often."""
 
 
 @pytest.fixture
@@ -51,7 +48,7 @@ def test_11_6_a_function_that_has_returned_is_stored(database_url, kind, end):
             is_interrupted.set()
 
     handler = handle if kind == "async" else lambda payload, task: task.once(charge)
-    with Queue.open(database_url, principal="firm", backoff=0, **({} if end == "timeout" else NOTICES_SOON)) as queue:
+    with Queue.open(database_url, principal="firm", lease_seconds=3, backoff=0) as queue:
         request = queue.send("default", {}).task_id
         options = {"slots": 1 + (kind == "thread"), "timeout_seconds": 1.5 if end == "timeout" else None}
         worker = Worker(queue, handler, grace_seconds=0, **options)
@@ -70,7 +67,7 @@ def test_11_6_a_function_that_was_interrupted_is_shown_and_retry_warns(database_
         worker.stop()
         wait_for(handlers.raise_if_interrupted)
 
-    with Queue.open(database_url, principal="firm", **NOTICES_SOON) as queue:
+    with Queue.open(database_url, principal="firm", lease_seconds=3) as queue:
         request = queue.send("default", {}, max_attempts=1).task_id
         worker = Worker(queue, lambda payload, task: task.once(mail), grace_seconds=0)
         worker.step()

@@ -45,7 +45,7 @@ def test_18_1_an_event_is_stored_once(queue, shop, open_queue, unchanged):
     first = shop.emit("paid:7", {"cents": 500}, to="request")
     with unchanged():
         again = shop.emit("paid:7", {"cents": 500}, to="request")
-        with pytest.raises(PayloadCollision, match=r"'paid:7'.*number into its name"):
+        with pytest.raises(PayloadCollision, match=r"'paid:7'.*each occurrence its own name"):
             shop.emit("paid:7", {"cents": 1}, to="request")
         with pytest.raises(Misconfigured, match="principal"):
             open_queue().emit("paid:7", to="request")

@@ -198,6 +198,7 @@ def test_14_15_a_token_gets_the_title_of_a_request_that_it_may_read(
     assert [notice["title"] for notice in site.verified()] == titles
 
 
+@pytest.mark.slow
 def test_14_15_a_worker_with_a_token_asks_and_reads_the_comment(api, firm, new_site, monkeypatch):
     def asks_why(payload, task):
         return list(task.ask("boss", "Publish?", ["yes", "no"], with_comment=True))
@@ -251,6 +252,7 @@ def test_14_17_a_token_delivers_only_the_questions_to_its_name(api, firm, clock,
     assert (delivered(site), firm.explain(question.task_id).notice.state) == ([question.task_id] * 2, "sent")
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_17_the_command_links_to_the_service_without_its_token(api, firm, command, new_site):
     site, question = new_site().listen(), asked(firm)
@@ -267,6 +269,7 @@ def test_14_17_the_command_links_to_the_service_without_its_token(api, firm, com
     assert [notice["link"] for notice in site.verified()] == [f"{api.url}/tasks/{question.task_id}"]
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_15_the_commands_deliver_show_and_replay_a_notice(command, new_site):
     site = new_site().listen((410, {}))
@@ -286,6 +289,7 @@ def test_14_15_the_commands_deliver_show_and_replay_a_notice(command, new_site):
     assert "comment   'Not today.'" in command.run("show", short).out
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_14_15_mistakes_in_the_options_start_nothing(command, firm, new_site):
     site = new_site()
