@@ -51,7 +51,9 @@ class TaskFilter:
     )
     sender: str | None = criterion(TEXT_KEY, "From", "--from NAME", "Only tasks from this sender.")
     key: str | None = criterion(TEXT_KEY, "Key", "--key KEY", "Only tasks with this key.")
-    root: str | None = criterion(TEXT_KEY, "Chain", "--root ID", "Only the chain whose first task has this full id.")
+    root: str | None = criterion(
+        TEXT_KEY, "Chain", "--root ID", "Only this task (give its full id) and the tasks that followed from it."
+    )
     since: float | None = criterion(TIME, "Since", "--since TIME", "Only tasks received at this time or later.")
     until: float | None = criterion(TIME, "Until", "--until TIME", "Only tasks received before this time.")
     ended_since: float | None = criterion(

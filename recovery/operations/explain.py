@@ -373,7 +373,7 @@ def _next(task: Task, reply: Reply | None, now: float, settings: Settings) -> st
     if reply is None or reply.state == states.SENT:
         return "nothing"
     if reply.state == states.PENDING:
-        return _when("a dispatcher delivers the reply", reply.available_at - now)
+        return _when("a dispatcher, if you run one, delivers the reply", reply.available_at - now)
     if reply.state == states.SENDING:
         is_last = reply.attempts >= (settings.delivery_attempts or math.inf)
         then = "the reply becomes dead" if is_last else "the reply is delivered again"

@@ -47,7 +47,7 @@ class DeclaredSchedules:
         if scheduled and queue.settings.principal is None:
             raise Misconfigured(
                 "A function has cron=, but the worker has no name to send its tasks under. Start the worker with "
-                "--as NAME, or open its queue with principal=..."
+                "--as NAME. If you create a Worker in Python, pass it a queue opened with principal=..."
             )
         for function, cron in scheduled.items():
             name, message = schedule_name(function.queue, function.name), function.using(reply_to=None).message()

@@ -108,7 +108,7 @@ class Worker(FormerWorkerMethods):
         if takes_steps and queue.settings.principal is None:
             raise Misconfigured(
                 "A handler takes `task`, but the worker has no name to send its calls under. Start the worker with "
-                "--as NAME, or open its queue with principal=..."
+                "--as NAME. If you create a Worker in Python, pass it a queue opened with principal=..."
             )
         callees = [callee for group in self.slots for callee in group.callees]
         check_guards(queue, callees, approval_valid_seconds)

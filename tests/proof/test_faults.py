@@ -1,4 +1,4 @@
-"""The tests notice each fault in `faults.txt`. Run `make test` first: it shows that they pass without one."""
+"""The tests notice each fault in `faults.txt`. Their own runs show that they pass without one."""
 
 from __future__ import annotations
 

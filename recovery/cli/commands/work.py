@@ -107,7 +107,7 @@ Principal = Annotated[
     typer.Option(
         "--as",
         metavar="NAME",
-        help="The sender name for tasks that the worker sends: with Finish(then=), steps and cron.",
+        help="The sender name for tasks that this worker sends. Workflows, cron functions and Finish(then=) need one.",
     ),
 ]
 Targets = Annotated[

@@ -23,7 +23,8 @@ from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS
 
 R = TypeVar("R")
 NO_ASKER: Final = (
-    "To ask for an approval, the worker needs a name. Start it with --as NAME, or open its queue with principal=..."
+    "To ask for an approval, the worker needs a name. Start it with --as NAME. "
+    "If you create a Worker in Python, pass it a queue opened with principal=..."
 )
 NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add approval=PERSON."
 
