@@ -48,7 +48,7 @@ def redirect(
         shared = _SharedConnection(connection, _sync_queue(queue).settings)
         stack.enter_context(shared.beginning_before_writes())
         shared.prepare()
-        with _standing_in(_sync_queue(queue), shared.settings, clock, shared.run):
+        with _standing_in(_sync_queue(queue), shared, clock, shared.run):
             yield
 
 
@@ -82,7 +82,7 @@ async def redirect_async(
         stack.enter_context(shared.beginning_before_writes())
         await connection.run_sync(lambda _: shared.prepare())
         in_turn = threading.Lock()
-        with _standing_in(_sync_queue(queue), shared.settings, clock, run):
+        with _standing_in(_sync_queue(queue), shared, clock, run):
             yield
 
 
@@ -100,18 +100,20 @@ def _sync_queue(queue: Queue | AsyncQueue) -> Queue:
 
 @contextmanager
 def _standing_in(
-    queue: Queue, settings: Settings, clock: ManualClock | None, run: Callable[[Work[Any], bool], Any]
+    queue: Queue, shared: _SharedConnection, clock: ManualClock | None, run: Callable[[Work[Any], bool], Any]
 ) -> Iterator[None]:
     runtime = database_runtime(queue)
     transactions = runtime.transactions
     before = queue.settings, runtime.settings, runtime.watches, transactions.stand_in
-    settings = replace(settings, clock=clock or settings.clock or ManualClock(math.ceil(time.time())))
+    engine_before, transactions.stand_in_engine = transactions.stand_in_engine, shared.engine
+    settings = replace(shared.settings, clock=clock or shared.settings.clock or ManualClock(math.ceil(time.time())))
     queue.settings = runtime.settings = settings
     runtime.watches, transactions.stand_in = Watches(transactions, settings), run
     try:
         yield
     finally:
         queue.settings, runtime.settings, runtime.watches, transactions.stand_in = before
+        transactions.stand_in_engine = engine_before
 
 
 class _SharedConnection:
@@ -119,6 +121,7 @@ class _SharedConnection:
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
         self._connection, self._backend = connection, backend_of(connection)
+        self.engine = connection.engine
         self.settings = settings.for_backend(self._backend)
         self._lock = threading.RLock()
         self._own: sa.RootTransaction | None = None

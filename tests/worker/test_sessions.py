@@ -307,6 +307,26 @@ def test_4_26_with_redirect(is_rolled_back):
     engine.dispose()
 
 
+@pytest.mark.parametrize("test_url", ["sqlite://", "sqlite:///test.db"])
+@pytest.mark.parametrize("real_url", ["sqlite://", "sqlite:///real.db"])
+def test_4_26_with_redirect_a_session_on_the_real_database_is_refused(tmp_path, monkeypatch, test_url, real_url):
+    """The function is not called, and the real database is not opened. With the test's sessions, the task runs."""
+    monkeypatch.chdir(tmp_path)
+    engine, real = sa.create_engine(test_url), sa.create_engine(real_url)
+    Base.metadata.create_all(engine)
+    app, queue = App(session=sessionmaker(real)), Queue.open(real_url, principal="shop", lazy=True)
+    reward = app.task(lambda session: session.add(Point(order_id=7)), name="reward", session=True)
+    with redirect(queue, engine):
+        queue.send(reward.message())
+        with pytest.raises(Misconfigured, match=r"another database.*app\.session = "):
+            run_claimable(queue, app)
+        assert not (tmp_path / "real.db").exists()
+        second = engine if test_url == "sqlite://" else sa.create_engine(test_url, poolclass=sa.NullPool)
+        app.session = sessionmaker(second)
+        assert [(outcome.state, outcome.attempt) for outcome in run_claimable(queue, app)] == [("done", 1)]
+    engine.dispose()
+
+
 @plain
 @pytest.mark.parametrize(
     ("mistake", "sentence"),

@@ -113,7 +113,7 @@ def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> l
 def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> list[str]:
     """Return the table of the workers, and their pauses."""
     if not workers:
-        return ["No running worker has sent a heartbeat."]
+        return ["No active workers: none has a recent heartbeat."]
     rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
     for worker in workers:
         names = ", ".join(quoted_label(task) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)

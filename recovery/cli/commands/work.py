@@ -140,7 +140,11 @@ ApprovalValid = Annotated[
 ]
 QueueNames = Annotated[
     list[str] | None,
-    typer.Option("--queue", metavar="NAME", help="Claim tasks from this queue. Can be repeated.  [default: default]"),
+    typer.Option(
+        "--queue",
+        metavar="NAME",
+        help="Claim tasks from this queue. Can be repeated.  [default: all queues of --app, else default]",
+    ),
 ]
 Owner = Annotated[
     str | None, typer.Option(metavar="NAME", help="The worker's name.  [default: host name and process id]")

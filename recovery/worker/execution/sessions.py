@@ -21,7 +21,7 @@ from recovery.model.messages import Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
 from recovery.queue.methods import resume_to_finish
-from recovery.storage.backends import backend_of
+from recovery.storage.backends import backend_of, is_in_memory
 from recovery.storage.urls import without_secrets
 from recovery.worker.execution.attempt import Attempt, Ending, Interruption
 from recovery.worker.execution.callees import Callee
@@ -112,7 +112,8 @@ class Sessions:
     def _check(self, bind: sa.Engine | sa.Connection) -> None:
         """Use another connection, so that the session holds none while its function does slow work."""
         transactions = database_runtime(self._queue).transactions
-        if transactions.stand_in is not None:  # In a test, the queue follows the application's database.
+        if transactions.stand_in_engine is not None:
+            _check_redirected(bind.engine, transactions.stand_in_engine)
             return
         with bind.engine.connect() as connection, connection.begin():
             if not is_same_database(connection, transactions):
@@ -196,6 +197,18 @@ class _Transaction:
             methods.finish(claim, result, then)
         except Fenced:  # On SQLite, the function's own writes keep the worker from renewing the lease.
             methods.finish(resume_to_finish(methods, claim), result, then)
+
+
+def _check_redirected(engine: sa.Engine, test_engine: sa.Engine) -> None:
+    """Compare the URLs, and do not connect: a session that was not redirected leads to the real database."""
+    place, test_place = (
+        (url.get_backend_name(), url.host, url.port, url.database) for url in (engine.url, test_engine.url)
+    )
+    if engine.dialect is not test_engine.dialect and (place != test_place or is_in_memory(engine.url)):
+        raise Misconfigured(
+            f"It is on another database ({without_secrets(engine.url)}) than the redirected queue "
+            f"({without_secrets(test_engine.url)}). In the test, set: app.session = sessionmaker(test_engine)"
+        )
 
 
 def _checked_kind(session: Any, callee: Callee) -> Any:
