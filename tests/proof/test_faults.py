@@ -63,8 +63,7 @@ def test_the_fault_is_noticed(tmp_path, postgres_server, fault):
     assert text.count(fault.old) == 1, "the code has changed: update tests/proof/faults.txt"
     changed.write_text(text.replace(fault.old, fault.new))
     options = ("-x", "-q", "--tb=line", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-k", fault.tests)
-    backends = reversed(BACKENDS) if "races" in fault.tests else BACKENDS  # Only PostgreSQL locks rows.
-    variables = {URL_VARIABLE: postgres_server.admin_url, VARIABLE: ",".join(backends), "PYTHONPATH": str(tmp_path)}
+    variables = {URL_VARIABLE: postgres_server.admin_url, VARIABLE: ",".join(BACKENDS), "PYTHONPATH": str(tmp_path)}
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *modules_for(fault.tests)],
         check=False,
