@@ -17,12 +17,17 @@ pytest_plugins = [
 CONTRACT = Path(__file__).with_name("contract")
 LONGEST = (
     "test_versions.py",
-    "test_long_paths.py",
-    "test_settings.py",
-    "test_faults.py",
-    "test_container.py",
-    "test_docs.py",
     "test_effects.py",
+    "test_faults.py",
+    "test_bench.py",
+    "test_long_paths.py",
+    "test_installed.py",
+    "test_container.py",
+    "test_settings.py",
+    "test_model.py",
+    "test_page.py",
+    "test_docs.py",
+    "test_waiting.py",
 )
 
 
