@@ -217,7 +217,7 @@ def test_an_agent_cannot_approve_by_itself(queue, turn, home, database_url, cloc
         turn(script, remote)
         assert ("Unknown tool" in (home / "told").read_text(), queue.task(obeying).state) == (True, "done")
         errors = (home / "refusals").read_text().split("Error: ")[1:]
-        for error, words in zip(errors, ("an agent", "--answer", "belongs to 'coder'"), strict=True):
+        for error, words in zip(errors, ("may not answer questions", "--answer", "belongs to 'coder'"), strict=True):
             assert words in error
         assert (queue.questions(), queue.task(asking).state) == ([question], "suspended")
 
