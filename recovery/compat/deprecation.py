@@ -42,8 +42,8 @@ def deprecated(remedy: str) -> Callable[[F], F]:
 
 
 def warn_of_settle(settle: object) -> None:
-    """Warn if a method that claims was given the argument `settle`, which no longer has any effect."""
-    if settle is not None and not _has_warned.get():
+    """Warn if the caller passed `settle` to `claim`, `claim_batch` or `claim_reply`, where it has no effect."""
+    if settle is not None:
         warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
 
 

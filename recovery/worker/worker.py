@@ -133,7 +133,10 @@ class Worker(FormerWorkerMethods):
         return self._run_in_own_loop(drain=False, once=True).has_claimed
 
     async def run_async(self, *, drain: bool = False, once: bool = False) -> None:
-        """Like `run`, but in the running event loop and without signal handlers. Cancelling it acts like `stop`."""
+        """Run the worker in the current event loop, as `run` does, but install no signal handlers.
+
+        Cancelling this coroutine has the same effect as calling `stop`.
+        """
         await self._start_hooks()
         await self._serve_and_sign_off(drain=drain, once=once)
 

@@ -33,8 +33,9 @@ def backends_wanted() -> tuple[str, ...]:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect what needs a database that is not wanted."""
-    deselected = [item for item in items if backend_of(item) not in (None, *backends_wanted())]
-    items[:] = [item for item in items if backend_of(item) in (None, *backends_wanted())]
+    wanted = (None, *backends_wanted())
+    deselected = [item for item in items if backend_of(item) not in wanted]
+    items[:] = [item for item in items if backend_of(item) in wanted]
     config.hook.pytest_deselected(items=deselected)
 
 

@@ -73,7 +73,8 @@ class PostgresServer:
         old, new = str(sa.make_url(url).database), f"{self._prefix}_{next(self._numbers)}"
         reopen = sql.SQL("ALTER DATABASE {0} RENAME TO {1}; ALTER DATABASE {1} ALLOW_CONNECTIONS true")
         self.administer(reopen.format(sql.Identifier(old), sql.Identifier(new)))
-        self._databases ^= {old, new}
+        self._databases.remove(old)
+        self._databases.add(new)
         return self.url(new)
 
     def administer(self, statement: sql.SQL | sql.Composed) -> Any:

@@ -12,8 +12,9 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-import psycopg
 import sqlalchemy as sa
+
+from tests.plugins.pg_server import connect
 
 FOLDER = Path(__file__).parent / "released"
 REVISIONS = {"905cba8": "0002", "2c0ea14": "0001"}
@@ -45,8 +46,7 @@ def run_script(url, script):
         with closing(sqlite3.connect(parsed.database)) as connection:
             connection.executescript(script)
         return
-    plain = parsed.set(drivername="postgresql").render_as_string(hide_password=False)
-    with psycopg.connect(plain, autocommit=True) as connection:
+    with connect(url) as connection:
         for part in re.split(r"^(COPY .*?)^\\\.\n", script, flags=re.MULTILINE | re.DOTALL):
             if part.startswith("COPY "):
                 statement, _, rows = part.partition("\n")
