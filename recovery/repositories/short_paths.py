@@ -163,7 +163,7 @@ def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str])
     return built_once(sa.select(new, sa.exists().select_from(task).label("has_task")))
 
 
-def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
+def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
     """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
     inbox, task = tables.inbox, tables.tasks.alias("e")
     split = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
@@ -181,8 +181,8 @@ def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
         is_its,
         task.c.owner == owner,
         task.c.fence == sa.cast(fence, sa.BigInteger),
-        task.c.lease_until > _ended_at(),  # Only a running task has a lease.
-        task.c.deadline > _ended_at(),
+        task.c.lease_until > now,  # Only a running task has a lease.
+        task.c.deadline > now,
         task.c.key.is_(None),
         task.c.caller.is_(None),
     )
@@ -191,27 +191,31 @@ def _valid_ends(tables: Tables, *, by_number: bool) -> sa.CTE:
     return ends.cte("ends").prefix_with("MATERIALIZED")
 
 
-@cache
-def _ended_at() -> sa.ScalarSelect[float]:
+def _clock() -> sa.ScalarSelect[float]:
+    """Read the time once. Pass the result to all parts of a statement, which cannot have two CTEs of one name."""
     return _value(sa.select(NOW.label("now")).cte("clock").prefix_with("MATERIALIZED").c.now)
 
 
-def _end(tables: Tables, ends: sa.CTE, *conditions: sa.ColumnElement[bool]) -> sa.ColumnElement[int]:
+def _end(
+    tables: Tables, ends: sa.CTE, now: sa.ColumnElement[float], *conditions: sa.ColumnElement[bool]
+) -> sa.ColumnElement[int]:
     """End locked tasks as done, and store their replies. Count the rows that were written."""
     tasks = tables.tasks
     update = sa.update(tasks).where(is_any(tasks.c.number, _value(ends.c.number)), *conditions)
-    update = update.values(state=_text(states.DONE), lease_until=sa.null(), ended_at=_ended_at())
+    update = update.values(state=_text(states.DONE), lease_until=sa.null(), ended_at=now)
     state = sa.case((ends.c.reply_to.is_(None), _text(states.KEPT)), else_=_text(states.PENDING))
     reply = {"number": ends.c.number, "recipient": ends.c.reply_to, "result": ends.c.result, "state": state}
-    reply["available_at"] = _ended_at()
+    reply["available_at"] = now
     insert = sa.insert(tables.outbox).from_select(list(reply), sa.select(*reply.values()).where(*conditions))
     return _count(update.returning(ONE).cte("ended")) + _count(insert.returning(ONE).cte("replies"))
 
 
 @cache
 def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
-    ends = _valid_ends(tables, by_number=by_number)
-    return built_once(sa.select(sa.func.array_agg(ends.c.place).label("places"), _end(tables, ends).label("written")))
+    now = _clock()
+    ends = _valid_ends(tables, now, by_number=by_number)
+    places = sa.func.array_agg(ends.c.place)
+    return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written")))
 
 
 @cache
@@ -224,9 +228,11 @@ def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Execu
     search: Any = claimable_tasks(tables, "postgresql", kind)
     ended_count = ZERO
     if has_ends:
-        ends = _valid_ends(tables, by_number=True)
+        ended_at = _clock()
+        ends = _valid_ends(tables, ended_at, by_number=True)
         can_all_end = _count(ends) == sa.bindparam("count", type_=sa.Integer)
-        search, ended_count = sa.select(search.subquery("search")).where(can_all_end), _end(tables, ends, can_all_end)
+        search = sa.select(search.subquery("search")).where(can_all_end)
+        ended_count = _end(tables, ends, ended_at, can_all_end)
     matches = search.cte("matches").prefix_with("MATERIALIZED")
     is_last_search = sa.false() if kind.has_bookmark else matches.c.priority < ZERO
     is_usual = sa.case((matches.c.number.is_(None), is_last_search), else_=matches.c.budget_usd.is_(None))
