@@ -95,7 +95,9 @@ class Pending:
         self.history.write(self, OK, answered)
 
     def fail(self, error: BaseException, **facts: Any) -> None:
-        """It was refused, and changed nothing. Only the class of the error is recorded."""
+        """It was refused, and changed nothing. Only the classes of the error and of its cause are recorded."""
+        if error.__cause__ is not None:
+            facts["cause"] = type(error.__cause__).__name__
         self.history.write(self, FAIL, {"error": type(error).__name__, **facts})
 
     def unknown(self, error: BaseException) -> None:

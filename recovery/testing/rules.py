@@ -228,7 +228,8 @@ def no_other_error(run: Evidence) -> Findings:
     for call in run.operations:
         too_late = ("WrongState",) if call.name in ("answer", "retry") else ()
         if call.answered.get("error") not in (None, *EXPECTED_ERRORS, *too_late) and not call.answered.get("closed"):
-            yield call.actor, f"{call} raised {call.answered['error']}"
+            cause = f", caused by {call.answered['cause']}" if "cause" in call.answered else ""
+            yield call.actor, f"{call} raised {call.answered['error']}{cause}"
 
 
 def journal_replays(run: Evidence) -> Findings:

@@ -9,6 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import AuthContext, Envelope, Fenced, ManualClock, PayloadCollision, Queue, Receiver, migrate, open_engine
+from recovery.errors import StatementFailed
 from recovery.testing import RULES, DamagedHistory, History, Place, check, in_folder, read_histories, run_claimable
 from recovery.testing.recording import RecordedQueue, RecordedReceiver, record_result, record_step
 from tests.faults.places import at_commit, lose_answer
@@ -169,6 +170,18 @@ def test_a_resume_that_is_repeated_breaks_no_rule(database_url, tmp_path, is_can
             queue.resume(claim)
         assert opened.task(task_id).fence == (2 if is_cancelled else 3)
     assert check(read_histories(in_folder(tmp_path)), Place(database_url), Place(database_url)).violations == ()
+
+
+def test_an_unexpected_error_is_reported_with_the_class_of_its_cause(tmp_path):
+    url = f"sqlite:///{tmp_path / 'queue.db'}"
+    migrate(url)
+    error = StatementFailed()
+    error.__cause__ = sa.exc.CompileError("secret")
+    with History(tmp_path / "actor.jsonl", "actor") as history:
+        history.invoke("reconcile").fail(error)
+    (violation,) = check(read_histories(in_folder(tmp_path)), Place(url), Place(url)).violations
+    assert str(violation).endswith("raised StatementFailed, caused by CompileError")
+    assert "secret" not in (tmp_path / "actor.jsonl").read_text()
 
 
 def test_a_history_may_end_in_the_middle_of_a_line(tmp_path):
