@@ -23,7 +23,7 @@ from recovery.storage.clock import ManualClock
 from recovery.storage.database import check_schema, stored_revision
 from recovery.storage.migrate import migrate
 from recovery.storage.settings import Settings
-from recovery.storage.transactions import Savepoints, Work
+from recovery.storage.transactions import Savepoints, StandIn, Work
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
@@ -105,15 +105,13 @@ def _standing_in(
     runtime = database_runtime(queue)
     transactions = runtime.transactions
     before = queue.settings, runtime.settings, runtime.watches, transactions.stand_in
-    engine_before, transactions.stand_in_engine = transactions.stand_in_engine, shared.engine
     settings = replace(shared.settings, clock=clock or shared.settings.clock or ManualClock(math.ceil(time.time())))
     queue.settings = runtime.settings = settings
-    runtime.watches, transactions.stand_in = Watches(transactions, settings), run
+    runtime.watches, transactions.stand_in = Watches(transactions, settings), StandIn(run, shared.engine)
     try:
         yield
     finally:
         queue.settings, runtime.settings, runtime.watches, transactions.stand_in = before
-        transactions.stand_in_engine = engine_before
 
 
 class _SharedConnection:
@@ -139,7 +137,7 @@ class _SharedConnection:
             check_schema(self._connection, tables)
 
     def run(self, work: Work[R], is_write: bool) -> R:
-        """See `Transactions.stand_in`."""
+        """See `StandIn`."""
         with self._lock, self._transaction():
             runner = Savepoints(self._connection, self.settings)
             return runner.write(work) if is_write else runner.read(work)

@@ -112,8 +112,8 @@ class Sessions:
     def _check(self, bind: sa.Engine | sa.Connection) -> None:
         """Use another connection, so that the session holds none while its function does slow work."""
         transactions = database_runtime(self._queue).transactions
-        if transactions.stand_in_engine is not None:
-            _check_redirected(bind.engine, transactions.stand_in_engine)
+        if transactions.stand_in is not None:
+            _check_redirected(bind.engine, transactions.stand_in.engine)
             return
         with bind.engine.connect() as connection, connection.begin():
             if not is_same_database(connection, transactions):
