@@ -282,6 +282,8 @@ def _delivery(task: Task, reply: Reply | None, now: float) -> str:
         return "no reply: its caller gets the outcome"
     if reply is None:
         return "no reply yet" if task.state in states.TASK_OPEN else "no reply wanted"
+    if reply.state == states.PENDING and not reply.attempts and not reply.last_error:
+        return f"reply is kept until {reply.recipient!r} collects it"
     attempts = f"{reply.attempts} attempts" if reply.attempts != 1 else "1 attempt"
     error = f"; last error: {reply.last_error}" if reply.last_error else ""
     return {

@@ -168,6 +168,13 @@ def test_8_3_every_stage_has_its_words(queue, clock):
         assert all(text and text in str(story) for text in words)
 
 
+def test_8_3_a_reply_that_nobody_has_claimed_is_kept_for_its_recipient(queue):
+    """`recovery status` lists such replies as "kept until collected"."""
+    task_id = queue.receive(envelope(), AUTH).task_id
+    queue.finish(queue.claim("w"), 1)
+    assert queue.explain(task_id).delivery == "reply is kept until 'agent-a' collects it"
+
+
 def test_8_3_foreign_text_cannot_control_the_terminal(queue, claimed):
     """A reason with line ends or escape sequences is shown harmlessly."""
     claim = claimed()
