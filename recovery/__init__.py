@@ -1,4 +1,4 @@
-"""An inbox, a task queue and a transactional outbox for SQLAlchemy applications, on SQLite or PostgreSQL."""
+"""A durable task queue for SQLAlchemy applications, on SQLite or PostgreSQL."""
 
 from typing import TYPE_CHECKING
 
