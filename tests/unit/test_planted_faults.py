@@ -1,0 +1,8 @@
+"""`make proof` plants faults by replacing text. This says within seconds whether a change has moved that text."""
+
+from tests.proof.test_faults import ROOT, faults
+
+
+def test_each_planted_fault_finds_its_place():
+    stale = [fault.name for fault in faults() if (ROOT / "recovery" / fault.file).read_text().count(fault.old) != 1]
+    assert not stale, "the code has changed: update tests/proof/faults.txt"
