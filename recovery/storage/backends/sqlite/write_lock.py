@@ -12,14 +12,19 @@ from __future__ import annotations
 import fcntl
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from io import FileIO
 from typing import Final
 
 from recovery.errors import Busy, Unavailable
 
 PAUSE_SECONDS: Final = 0.001
-"""The longest pause between two tries. Each pause is random, so that no writer has an advantage."""
+"""The longest pause between two tries, if the processors have time to spare."""
+PAUSE_SECONDS_MAX: Final = 0.02
+PUNCTUAL_SECONDS: Final = 0.0003
+"""A pause can end this late on an idle machine."""
+PAUSE_PER_LATENESS: Final = 15
+"""More would speed up dozens of writers further, but a few would share the lock less evenly."""
 
 _logs: dict[int, FileIO] = {}
 """By the id of a driver's connection. A log is here from before it is locked until after it is unlocked, so that
@@ -39,11 +44,12 @@ def lock(
         log = _logs[id(driver)] = FileIO(f"{path}-wal")
     except OSError as error:
         raise Unavailable("The -wal file beside the database cannot be opened. Nothing was changed.") from error
+    pauses = _pauses()
     try:
         while not _has_locked(log, begin):
             if time.monotonic() >= until:
                 raise Busy
-            sleep(random.uniform(0, PAUSE_SECONDS))
+            sleep(next(pauses))
     except BaseException:
         unlock(driver)
         raise
@@ -62,6 +68,21 @@ def unlock(driver: object) -> None:
         fcntl.flock(log, fcntl.LOCK_UN)  # A forked child may still have the file open.
         log.close()
     _logs.pop(id(driver), None)
+
+
+def _pauses() -> Iterator[float]:
+    """Yield the pauses between tries. They are random, so that no writer has an advantage.
+
+    Each try takes processor time, and dozens of waiting writers can leave none for the holder of the lock. So pauses
+    get longer while they end late, which shows that the processors are busy. That is the same for all who wait,
+    whereas pauses that grew with the wait would favour newcomers.
+    """
+    lateness = 0.0
+    while True:
+        seconds = random.uniform(0, min(PAUSE_SECONDS + PAUSE_PER_LATENESS * lateness, PAUSE_SECONDS_MAX))
+        due_at = time.monotonic() + seconds + PUNCTUAL_SECONDS
+        yield seconds
+        lateness += (max(0.0, time.monotonic() - due_at) - lateness) / 4  # A moving average.
 
 
 def _has_locked(log: FileIO, begin: Callable[[], bool]) -> bool:
