@@ -139,7 +139,7 @@ class Company:
             has_begun.value = True
             began, left, report_at = time.monotonic(), list(faults), PROGRESS_SECONDS
             while (elapsed := time.monotonic() - began) < seconds:
-                self._look_after()
+                self._look_after(self._members)
                 while left and elapsed > left[0].at:
                     self._cause(left.pop(0))
                 if elapsed > report_at:
@@ -156,19 +156,24 @@ class Company:
                 process.join()
 
     def _warm_up(self) -> None:
-        """Wait until each `recovery work` is at work. On a slow machine, faults would only hit its start."""
+        """Wait until each `recovery work` is at work. On a slow machine, faults would only hit its start.
+
+        Only one sender runs beside them. Under the load of all processes, a slow machine may let every lease expire.
+        """
+        roles = ("sender", *commands.SLOTS)
+        first = [member for member in self._members if member.role in roles and member.number == 1]
         until = time.monotonic() + START_SECONDS
         for role in commands.SLOTS:
             while not any("done " in log.read_text(errors="replace") for log in self._plan.folder.glob(f"{role}*.log")):
                 if time.monotonic() > until:
                     (self._plan.folder / f"{role}.error").write_text(f"no task was done in {START_SECONDS:.0f} s")
                     break
-                self._look_after()
+                self._look_after(first)
                 time.sleep(0.05)
 
-    def _look_after(self) -> None:
+    def _look_after(self, members: list[Member]) -> None:
         """Start the successor of a process that has ended, and thaw one that was frozen long enough."""
-        for member in self._members:
+        for member in members:
             has_ended = not member.process.is_alive()
             if member.frozen_until and (has_ended or time.monotonic() > member.frozen_until):
                 member.frozen_until = 0
