@@ -26,16 +26,35 @@ coroutines = recovery.App(session=async_sessionmaker(create_async_engine(URL.rep
 
 @plain.task(session=True, backoff=0)
 def reward(session, order_id: int):
+    while os.path.exists(f"hold-{order_id}"):
+        time.sleep(0.01)
     session.execute(ADD, {"id": order_id})
     time.sleep(random.uniform(0, 0.02))
     return os.getpid()
 
 @coroutines.task(session=True, backoff=0, name="reward")
 async def reward_async(session, order_id: int):
+    while os.path.exists(f"hold-{order_id}"):
+        await asyncio.sleep(0.01)
     await session.execute(ADD, {"id": order_id})
     await asyncio.sleep(random.uniform(0, 0.02))
     return os.getpid()
 """
+
+
+def order(number):
+    return Message("default", {"recovery:function": "reward", "order_id": number}, max_attempts=10)
+
+
+def cancel_while_it_runs(queue, folder, number):
+    """The other cancels race with tasks of a few milliseconds, and may all come too late."""
+    hold = folder / f"hold-{number}"
+    hold.touch()
+    [ack] = queue.send_all([order(number)])
+    wait_for(lambda: queue.task(ack.task_id).state == "running")
+    queue.cancel(ack.task_id)
+    hold.unlink()
+    return ack.task_id
 
 
 @pytest.mark.parametrize("app", ["plain", "coroutines"])
@@ -46,12 +65,11 @@ def test_4_26_each_row_is_changed_once_if_its_task_is_done(command, app):
     with Queue.open(command.url, principal="shop") as queue:
         with queue.engine.begin() as connection:
             connection.exec_driver_sql("CREATE TABLE orders (id integer PRIMARY KEY, points integer)")
-            connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(TASKS)])
+            connection.execute(sa.text("INSERT INTO orders VALUES (:id, 0)"), [{"id": n} for n in range(TASKS + 1)])
         command.start("work", "--app", f"shop:{app}", "--slots", 3, "--lease-seconds", 5, SHOP_URL=command.url)
-        ids, killed = [], set()
-        for start in range(0, TASKS, TASKS // KILLS):
-            payloads = ({"recovery:function": "reward", "order_id": n} for n in range(start, start + TASKS // KILLS))
-            ids += [ack.task_id for ack in queue.send_all(Message("default", one, max_attempts=10) for one in payloads)]
+        ids, killed = [cancel_while_it_runs(queue, command.folder, 0)], set()
+        for start in range(1, TASKS, TASKS // KILLS):
+            ids += [ack.task_id for ack in queue.send_all(map(order, range(start, start + TASKS // KILLS)))]
             process_id = queue.wait(ids[start], 120).result
             for task in queue.tasks(state="running")[: chance.random() < 0.5]:
                 queue.cancel(task.task_id)
