@@ -156,9 +156,10 @@ class Company:
                 process.join()
 
     def _warm_up(self) -> None:
-        """Wait until each `recovery work` is at work. On a slow machine, faults would only hit its start.
+        """Wait until each `recovery work` process has finished a task, so that faults do not only hit its start-up.
 
-        Only one sender runs beside them. Under the load of all processes, a slow machine may let every lease expire.
+        Only those workers and one sender run during the warm-up. With all processes running, a slow machine can be so
+        overloaded that every lease expires before its task is finished.
         """
         roles = ("sender", *commands.SLOTS)
         first = [member for member in self._members if member.role in roles and member.number == 1]

@@ -27,7 +27,7 @@ coroutines = recovery.App(session=async_sessionmaker(create_async_engine(URL.rep
 @plain.task(session=True, backoff=0)
 def reward(session, order_id: int):
     while os.path.exists(f"hold-{order_id}"):
-        time.sleep(0.01)
+        time.sleep(0.01)  # Keep running until the test has cancelled this task.
     session.execute(ADD, {"id": order_id})
     time.sleep(random.uniform(0, 0.02))
     return os.getpid()
@@ -35,7 +35,7 @@ def reward(session, order_id: int):
 @coroutines.task(session=True, backoff=0, name="reward")
 async def reward_async(session, order_id: int):
     while os.path.exists(f"hold-{order_id}"):
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01)  # Keep running until the test has cancelled this task.
     await session.execute(ADD, {"id": order_id})
     await asyncio.sleep(random.uniform(0, 0.02))
     return os.getpid()
@@ -47,7 +47,7 @@ def order(number):
 
 
 def cancel_while_it_runs(queue, folder, number):
-    """The other cancels race with tasks of a few milliseconds, and may all come too late."""
+    """Cancel a task that is kept running. The test's random cancels can all miss, because its tasks are so short."""
     hold = folder / f"hold-{number}"
     hold.touch()
     [ack] = queue.send_all([order(number)])

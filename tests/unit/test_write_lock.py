@@ -1,4 +1,4 @@
-"""How often a writer tries to get SQLite's write lock while another one has it. The clock is simulated."""
+"""A waiting writer polls SQLite's write lock less often while the CPU is busy. These tests simulate the clock."""
 
 import random
 from types import SimpleNamespace
@@ -11,7 +11,10 @@ from recovery.storage.backends.sqlite import write_lock
 
 @pytest.fixture
 def tries_per_second(tmp_path, monkeypatch):
-    """Wait for a lock that stays taken. Each argument says how late the pauses of one second end."""
+    """Return a function that waits for a lock that is never free, and counts the attempts in each second.
+
+    It takes one argument for each simulated second: how long every sleep in that second overruns.
+    """
     (tmp_path / "queue.db-wal").touch()
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr(write_lock, "time", clock)
@@ -32,7 +35,7 @@ def tries_per_second(tmp_path, monkeypatch):
 
 
 def test_9_9_writers_try_less_often_only_while_the_processors_are_busy(tries_per_second):
-    """Otherwise, dozens of waiting writers use up the processor time that the holder of the lock needs."""
+    """Without this backoff, dozens of waiting writers would starve the one that holds the lock."""
     before, busy, after = tries_per_second(0.0001, 0.001, 0.0001)
     assert busy < 200
     assert min(before, after) > 1000

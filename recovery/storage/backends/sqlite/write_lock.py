@@ -19,12 +19,13 @@ from typing import Final
 from recovery.errors import Busy, Unavailable
 
 PAUSE_SECONDS: Final = 0.001
-"""The longest pause between two tries, if the processors have time to spare."""
+"""The longest pause between two attempts to take the lock, unless the CPU is busy."""
 PAUSE_SECONDS_MAX: Final = 0.02
 PUNCTUAL_SECONDS: Final = 0.0003
-"""A pause can end this late on an idle machine."""
+"""Even on an idle machine, a sleep can overrun by this much. Only a longer overrun counts as lateness."""
 PAUSE_PER_LATENESS: Final = 15
-"""More would speed up dozens of writers further, but a few would share the lock less evenly."""
+"""How many seconds each second of average lateness adds to the longest pause. A higher value raises the throughput of
+dozens of writers, but makes the lock less fair when there are only a few."""
 
 _logs: dict[int, FileIO] = {}
 """By the id of a driver's connection. A log is here from before it is locked until after it is unlocked, so that
@@ -71,11 +72,11 @@ def unlock(driver: object) -> None:
 
 
 def _pauses() -> Iterator[float]:
-    """Yield the pauses between tries. They are random, so that no writer has an advantage.
+    """Yield how long to sleep before each new attempt. The pauses are random, so that no writer has an advantage.
 
-    Each try takes processor time, and dozens of waiting writers can leave none for the holder of the lock. So pauses
-    get longer while they end late, which shows that the processors are busy. That is the same for all who wait,
-    whereas pauses that grew with the wait would favour newcomers.
+    Each attempt uses CPU time, so dozens of waiting writers can starve the one that holds the lock. A writer that wakes
+    up late takes that as a sign of a busy CPU, and backs off. All waiting writers see about the same lateness. Backing
+    off by the time already waited would instead favour those that have just arrived.
     """
     lateness = 0.0
     while True:
