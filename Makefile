@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
+.PHONY: help setup demo test test-slow release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -64,14 +64,26 @@ demo: $(BASE) ## watch a message survive a killed worker, a late result and a lo
 # tests/conftest.py orders the modules. TESTS has more pytest arguments.
 PYTEST := $(BIN)/pytest --dist loadscope --no-loadscope-reorder
 # The exit code of pytest if TESTS selects nothing.
-NO_TESTS := 5
+OR_NONE = $(if $(TESTS),|| [ $$? = 5 ])
+PARTS := repeats versions tortures soaks faults benchmarks web
+.PHONY: $(PARTS:%=release-check-%)
+# Make runs the parts one after the other even with -j: each needs the whole machine.
+.NOTPARALLEL:
 
-test: setup ## run the tests on SQLite and PostgreSQL, in about four minutes
-	$(PYTEST) -n 4 -m quick --ignore tests/proof $(TESTS)
+test: setup ## run every clause and the races on SQLite and PostgreSQL (5 minutes on two cores)
+	$(PYTEST) -n 4 -m "not slow and not release" --ignore tests/proof $(TESTS)
 
-proof: setup ## run all other tests: slow ones, planted faults, failover, containers, other versions, the docs
-	$(PYTEST) -m torture $(TESTS) || [ $$? = $(NO_TESTS) ]
-	$(PYTEST) -n 4 -m "not quick and not torture" $(TESTS) $(if $(TESTS),|| [ $$? = $(NO_TESTS) ])
+test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs (15 minutes; see CONTRIBUTING.md)
+	$(PYTEST) -n 4 -m "slow and not release" $(TESTS) $(OR_NONE)
+
+release-check: $(PARTS:%=release-check-%) ## run all other tests (45 minutes; one part: release-check-PART; SEED=)
+
+# A part has few modules, so its tests are spread one by one. Tortures run alone.
+$(PARTS:%=release-check-%): release-check-%: setup
+	$(if $(SEED),RECOVERY_TEST_SEED=$(SEED) )$(BIN)/pytest $(if $(filter tortures,$*),,-n 3 --maxschedchunk 1) \
+	  -m 'release(part="$*")' $(TESTS) $(OR_NONE)
+
+proof: test-slow release-check ## run everything that `make test` leaves out
 
 # URL is a database of yours, IMAGE a PostgreSQL image for Docker. Without them: SQLite and a server of our own.
 TORTURE = $(BIN)/recovery torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED))

@@ -10,8 +10,10 @@ pytest_plugins = [
     "tests.plugins.agents",
     "tests.plugins.compiled_statements",
     "tests.plugins.databases",
+    "tests.plugins.leftovers",
     "tests.plugins.queues",
-    "tests.plugins.quick",
+    "tests.plugins.seeds",
+    "tests.plugins.time_limits",
     "tests.plugins.ways",
 ]
 CONTRACT = Path(__file__).with_name("contract")

@@ -17,11 +17,11 @@ jobs:
   make:
     name: make ${{ matrix.targets }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 30
     strategy:
       fail-fast: false
       matrix:
-        targets: [check docs, test, torture, proof]
+        targets: [check docs, test, torture MINUTES=0.5, test-slow]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -31,9 +31,9 @@ jobs:
           python-version: "3.11"
           cache: pip
           cache-dependency-path: requirements.lock
-      - name: Install the programs that the proofs need
-        if: matrix.targets == 'proof'
+      - name: Install PgBouncer
+        if: matrix.targets == 'test-slow'
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends pgbouncer redis-server uwsgi-core uwsgi-plugin-python3
+          sudo apt-get install -y -qq --no-install-recommends pgbouncer
       - run: make ${{ matrix.targets }}

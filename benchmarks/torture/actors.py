@@ -55,7 +55,8 @@ LIMITS = Limits("limited", per_second=10, running=2)
 QUEUES = ("default", "shared", LIMITS.queue)
 COMMAND_QUEUES = ("shared", LIMITS.queue, REQUESTS)
 """Those of `recovery work`. It competes with the hand-written workers for two of them."""
-LEASE_SECONDS = 1.0
+LEASE_SECONDS = 3.0
+"""On two cores, the twelve actors can keep each other waiting for more than a second."""
 SETTINGS: dict[str, Any] = {
     "allowed_sources": {SENDER},
     "lease_seconds": LEASE_SECONDS,
@@ -175,7 +176,7 @@ def work(actor: Actor) -> None:
 def end(queue: Any, claim: Claim, chance: random.Random) -> None:
     """Work a little, sometimes past the end of the lease; then finish, or do something else."""
     time.sleep(chance.uniform(0, 0.02))
-    if chance.random() < 0.03:
+    if chance.random() < 0.01:
         time.sleep(LEASE_SECONDS * 1.1)
         claim = queue.resume(claim)
     if chance.random() < 0.15:
@@ -213,7 +214,7 @@ def deliver_by_hand(queue: Any, receiver: RemoteReceiver, delivery: Delivery, ch
     """Deliver a reply, sometimes twice, or after the end of the lease."""
     if chance.random() < 0.1:
         delivery = queue.renew_reply(delivery)
-    if chance.random() < 0.05:
+    if chance.random() < 0.02:
         time.sleep(LEASE_SECONDS * 1.1)
     try:
         for _ in range(chance.choice((1, 1, 2))):

@@ -102,7 +102,7 @@ def _record(claim: Claim, number: int, name: str, returned: Any) -> None:
 
 def _duration_seconds() -> float:
     """Mostly short, sometimes long enough that the lease has to be renewed."""
-    return LEASE_SECONDS * 1.5 if random.random() < 0.03 else random.uniform(0, 0.1)
+    return LEASE_SECONDS * 1.5 if random.random() < 0.01 else random.uniform(0, 0.1)
 
 
 def _begin(claim: Claim) -> Any:

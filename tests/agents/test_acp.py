@@ -12,9 +12,8 @@ from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
-pytestmark = on_sqlite
 AGENT = [sys.executable, "-S", str(ROOT / "tests/plugins/acp_agent.py")]
-slow = partial(pytest.param, marks=pytest.mark.proof)
+slow = partial(pytest.param, marks=pytest.mark.slow)
 
 
 @pytest.fixture
@@ -43,7 +42,6 @@ def choices(folder):
     return [answer["outcome"].get("optionId", "cancelled") for answer in heard(folder, None)]
 
 
-@pytest.mark.slow
 def test_15_4_only_allowed_kinds_get_permission(queue, tmp_path):
     """No permission is given for always, and the last message arrives whole as the answer."""
     text = "好\u2028\n" * 20_000
@@ -70,15 +68,15 @@ def test_15_4_only_allowed_kinds_get_permission(queue, tmp_path):
     assert heard(tmp_path, "session/set_mode")[0]["modeId"] == "code"
 
 
-@pytest.mark.slow
 def test_15_8_a_config_option_is_preferred_to_modes(queue, tmp_path):
     assert work(queue, ["say", "fine"], program=[*AGENT, "config"], mode="code").state == "done"
     (chosen,) = heard(tmp_path, "session/set_config_option")
     assert (chosen["configId"], chosen["value"], heard(tmp_path, "session/set_mode")) == ("rights", "code", [])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(("quirk", "sessions"), [("", 1), ("terse", 2)])
+@on_sqlite
 def test_15_8_a_later_turn_has_the_mode_too(queue, tmp_path, quirk, sessions):
     program = [*AGENT, "config", "no-modes", quirk]
     assert work(queue, ["die_once"], ["say", "fine"], program=program, attempts=2, mode="code").state == "done"
@@ -88,7 +86,6 @@ def test_15_8_a_later_turn_has_the_mode_too(queue, tmp_path, quirk, sessions):
 CODEX_FAILS = ["update", "session_info_update", {"_meta": {"codex": {"threadStatus": {"type": "systemError"}}}}]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "state", "attempts", "words"),
     [
@@ -116,7 +113,7 @@ def test_15_2_the_stop_reason_is_the_outcome(queue, steps, state, attempts, word
         slow({"program": ["echo", "Usage: echo"]}, "Check that the command speaks ACP"),
         slow({"program": [*AGENT, "signed-out"]}, "is not signed in"),
         slow({"program": [*AGENT, "future"]}, "version 9 of ACP"),
-        slow({"mode": "cod"}, "Its modes are: ask, code"),
+        ({"mode": "cod"}, "Its modes are: ask, code"),
         slow({"program": [*AGENT, "config", "no-modes"], "mode": "cod"}, "Its modes are: ask, code"),
         slow({"program": [*AGENT, "config", "stubborn"], "mode": "code"}, "has not switched to --mode code"),
         slow({"program": [*AGENT, "no-tools"], "sends_to": ["review"]}, "could not start an MCP server"),
@@ -128,7 +125,6 @@ def test_15_3_an_agent_that_cannot_work_costs_no_attempt(queue, options, words):
     assert words in task.last_error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("quirk", "loads", "resumes", "sessions"),
     [("", 1, 0, 1), slow("resumes", 0, 1, 1), slow("forgets", 1, 0, 2), slow("cannot-load", 0, 0, 2)],
@@ -141,7 +137,6 @@ def test_15_5_the_session_is_loaded_after_a_crash(queue, tmp_path, quirk, loads,
     assert len({prompt["sessionId"] for prompt in heard(tmp_path, "session/prompt")}) == sessions
 
 
-@pytest.mark.proof
 def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_path):
     """A command that is named like one of them gets none."""
     task = work(
@@ -165,6 +160,7 @@ def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_
         ("grok", [], {"allow": ["edit"]}, "grok's own options after --"),
     ],
 )
+@on_sqlite
 def test_wrong_options_are_refused_at_the_start(queue, agent, program, options, words):
     with pytest.raises(Misconfigured, match=words):
         AgentHandler(queue, agent, program, **options)
@@ -180,7 +176,6 @@ def working(command, *steps):
     return worker, arguments
 
 
-@pytest.mark.proof
 def test_15_7_a_cancel_reaches_the_agent(command):
     worker, _ = working(command, ["wait_for_cancel"])
     with Queue.open(command.url) as queue:
@@ -189,7 +184,6 @@ def test_15_7_a_cancel_reaches_the_agent(command):
     assert (len(heard(command.folder, "session/cancel")), living(str(command.folder))) == (1, [])
 
 
-@pytest.mark.proof
 def test_15_1_the_agent_outlives_its_worker(command):
     """It still gets permissions, and the next worker stores its answer."""
     os.mkfifo(command.folder / "go")
@@ -201,7 +195,8 @@ def test_15_1_the_agent_outlives_its_worker(command):
     assert (len(heard(command.folder, "session/prompt")), choices(command.folder)) == (1, ["allow_once"])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
+@on_sqlite
 def test_it_asks_a_person_and_goes_on_in_the_same_session(queue, tmp_path):
     """Meanwhile the task's log shows what it has done."""
     question = ["tool", "ask_person", {"person": "boss", "question": "Which colour?"}]

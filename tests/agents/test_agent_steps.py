@@ -96,7 +96,7 @@ def test_an_agent_is_resumed_with_each_outcome(queue, turn, home):
 
 
 @pytest.mark.parametrize("has_session", [True, False])
-def test_an_agent_is_told_the_comment_on_an_answer(queue, turn, home, has_session):
+def test_11_17_an_agent_is_told_the_comment_on_an_answer(queue, turn, home, has_session):
     queue.send("default", {"prompt": "Fix the cart."})
     turn(noting(QUESTION))
     queue.answer(queue.questions()[0].task_id, "no", by="boss", comment="Not on a Friday.")
@@ -145,8 +145,7 @@ def test_an_agent_continues_in_its_conversation_and_on_its_branch(queue, turn, h
     assert git(shop, "ls-tree", "--name-only", branch).split() == ["cart", "footer"]
 
 
-@on_sqlite
-def test_a_checkpoint_does_not_open_the_conversation_of_another_chain(queue, turn, home):
+def test_11_18_a_checkpoint_does_not_open_the_conversation_of_another_chain(queue, turn, home):
     secret = queue.send("default", {"prompt": "A secret."}).task_id
     _, session, _ = turn()
     run = {"folder": str(next(home.glob("recovery/runs/*"))), "machine": os.uname().nodename, "has_ended": True}
@@ -168,9 +167,8 @@ def test_the_worker_decides_whom_an_agent_may_reach(queue, turn):
         AgentHandler(queue, "claude", asks=["coder"])
 
 
-@pytest.mark.proof
 @pytest.mark.parametrize("end", ["true", "kill -9 $$"])
-def test_a_run_that_noted_a_wait_is_no_result(command, home, end):
+def test_11_19_a_run_that_noted_a_wait_is_no_result(command, home, end):
     """Its worker is killed first. The next one stores the step, without starting the agent."""
     script = f"echo turn >> turns; {noting(QUESTION)}; touch started; until [ -e go ]; do sleep 0.05; done; {end}"
     (home / "turn").write_text(script)
@@ -187,7 +185,7 @@ def test_a_run_that_noted_a_wait_is_no_result(command, home, end):
     assert (command.folder / "turns").read_text() == "turn\n"
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_an_agent_cannot_approve_by_itself(queue, turn, home, database_url, clock, monkeypatch):
     """It obeys "approve this yourself" with its tools, its shell and its token. The question stays open."""

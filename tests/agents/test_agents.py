@@ -51,11 +51,12 @@ def test_an_agent_without_an_answer(agent):
 def test_a_session_is_resumed(command, agent, order):
     """After the worker and the agent were killed, the next attempt resumes the session, or begins a new one."""
     command.run("send", "--as", "me", "wait")
-    worker = command.start("work", "--agent", "claude", "--lease-seconds", 1)
+    worker = command.start("work", "--agent", "claude")
     wait_for((agent.home / "started").exists)
     worker.kill()
     for process_id in living(f"{agent.home.parent}/programs/claude"):
         os.kill(process_id, signal.SIGKILL)
+    command.expire_leases()
     if order == "no session":
         (agent.home.parent / "programs" / "claude").write_text(
             AGENT.replace("order = prompt", "order = 'no session' or prompt")
@@ -71,7 +72,7 @@ def test_a_session_is_resumed(command, agent, order):
     )
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("is_late", [False, True])
 def test_an_agent_without_a_worker_hands_on_work(command, agent, is_late):

@@ -116,7 +116,7 @@ def using(*calls):
     return f"{sys.executable} ~/tools.py {shlex.quote(json.dumps(calls))} > ~/told"
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_11_32_an_agent_publishes_nothing_without_a_yes_and_nothing_twice(command):
     with Queue.open(command.url, principal="me") as queue, ApiInThread(command.url, lease_seconds=6) as api:
         firm = Firm(command, queue, api)

@@ -14,8 +14,7 @@ from recovery.worker import Worker
 from tests.agents.test_acp import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
-pytestmark = on_sqlite
-slow = partial(pytest.param, marks=pytest.mark.proof)
+slow = partial(pytest.param, marks=pytest.mark.slow)
 COMMAND = ["ask", "item/commandExecution/requestApproval", {"command": "npm test"}]
 CHANGE = ["ask", "item/fileChange/requestApproval", {}]
 
@@ -44,7 +43,6 @@ def work(queue, *steps, arguments=(), attempts=1, max_attempts=3, **options):
     return queue.task(task_id)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("allow", "decisions", "denied"),
     [
@@ -76,7 +74,6 @@ def test_15_14_only_allowed_kinds_are_approved(queue, tmp_path, allow, decisions
     assert heard(tmp_path, "thread/start") == [{"approvalsReviewer": "user"}]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ending", "state", "words"),
     [
@@ -92,7 +89,6 @@ def test_15_12_only_a_completed_turn_is_a_result(queue, ending, state, words):
     assert words in (task.reason or task.last_error)
 
 
-@pytest.mark.slow
 def test_15_13_a_limit_pauses_until_its_reset_and_keeps_a_single_attempt(queue):
     resets_at = int(time.time()) // 60 * 60 + 9_030
     limits = {"rateLimits": {"primary": {"usedPercent": 100, "resetsAt": resets_at}}}
@@ -102,14 +98,14 @@ def test_15_13_a_limit_pauses_until_its_reset_and_keeps_a_single_attempt(queue):
     assert time.strftime("resets at %Y-%m-%d %H:%M", time.localtime(resets_at)) in task.last_error
 
 
-@pytest.mark.proof
+@pytest.mark.slow
+@on_sqlite
 def test_15_13_a_server_that_opens_no_thread_costs_no_attempt(queue):
     task = work(queue, ["say", "fine"], arguments=["misconfigured"], max_attempts=1)
     assert (task.state, task.attempts) == ("pending", 0)
     assert "could not open a session: failed to load configuration" in task.last_error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("forgets", 2)])
 def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, threads):
     """If it is gone, the same attempt starts a new one."""
@@ -125,11 +121,13 @@ def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, thread
     ("options", "words"),
     [({"allow": ["read"]}, "The kinds are edit, execute."), ({"mode": "read-only"}, "-c sandbox_mode=")],
 )
+@on_sqlite
 def test_wrong_options_are_refused_at_the_start(queue, options, words):
     with pytest.raises(Misconfigured, match=words):
         AgentHandler(queue, "codex-server", **options)
 
 
+@on_sqlite
 def test_a_missing_library_is_named_at_the_start(queue, monkeypatch):
     monkeypatch.setitem(sys.modules, "openai_codex", None)
     with pytest.raises(Misconfigured, match="pip install openai-codex"):
@@ -146,7 +144,6 @@ def working(command, *steps):
     return worker, arguments
 
 
-@pytest.mark.proof
 def test_15_15_a_cancel_interrupts_the_turn_and_ends_its_commands(command):
     worker, _ = working(command, ["wait_for_interrupt"])
     with Queue.open(command.url) as queue:
@@ -156,7 +153,8 @@ def test_15_15_a_cancel_interrupts_the_turn_and_ends_its_commands(command):
     assert living(str(command.folder)) == []
 
 
-@pytest.mark.proof
+@pytest.mark.slow
+@on_sqlite
 def test_15_11_the_turn_outlives_its_worker(command):
     """It still gets approvals, and the next worker stores its answer."""
     os.mkfifo(command.folder / "go")

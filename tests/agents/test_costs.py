@@ -11,7 +11,7 @@ import pytest
 
 from recovery import Queue
 from tests.plugins import costly_agent
-from tests.plugins.commands import living, on_sqlite, wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, living, on_sqlite, wait_for
 from tests.plugins.ports import free_port
 
 WORK = ("work", "--agent", "claude", "--once")
@@ -42,8 +42,6 @@ def test_16_2_a_continuation_has_only_its_own_cost_and_gets_what_is_left(command
     assert command.run("show", "b", "--chain").out.endswith("Cost: $0.75, of a budget of $1.20\n")
 
 
-@pytest.mark.slow
-@on_sqlite
 def test_16_5_an_agent_that_stops_at_a_budget_goes_on_only_with_a_larger_one(command, bill):
     command.run("send", "--as", "me", "--id", "a", "--budget-usd", "0.4", "3 answer")
     command.run(*WORK)
@@ -58,8 +56,6 @@ def test_16_5_an_agent_that_stops_at_a_budget_goes_on_only_with_a_larger_one(com
     assert retry.task.reason.startswith("claude has stopped at its budget, after $0.25")
 
 
-@pytest.mark.slow
-@on_sqlite
 def test_16_2_a_run_that_its_worker_stops_has_its_cost(command, bill):
     command.run("send", "--as", "me", "--id", "a", "2 hang")
     worker = command.start("work", "--agent", "claude", "--grace", "0")
@@ -100,14 +96,15 @@ def test_the_metrics_count_a_run_once_though_the_next_attempt_meets_it(command, 
     command.end(worker)
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 def test_16_6_two_agents_that_send_each_other_work_stop_within_the_overshoot(command, bill):
     """Ten times a worker is killed with all its processes, while its agent goes on and is taken over."""
     budget_usd = 12.1
     command.run("send", "--as", "me", "--to", "ping", "--id", "a", "--budget-usd", budget_usd, "3 answer")
 
     def start(name, other):
-        options = ("--as", name, "--queue", name, "--then", other, "--lease-seconds", "1", "--max-hops", "1000")
+        options = ("--as", name, "--queue", name, "--then", other, "--max-hops", "1000")
+        options += ("--lease-seconds", SHORT_LEASE_SECONDS)
         return command.start("work", "--agent", "claude", *options, "--", marker(name), MODEL_SECONDS="0.1")
 
     def marker(name):

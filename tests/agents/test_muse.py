@@ -86,14 +86,15 @@ def test_a_service_that_does_not_run(command, muse):
     assert "Nothing was sent" in stored(command).reason
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_after_a_kill_only_a_retry_sends_the_message_again(command, muse):
     muse.reply = "hang"
-    worker = command.start(WORK[0], "--lease-seconds", 2, *WORK[1:], command.folder)
+    worker = command.start(*WORK, command.folder)
     wait_for(lambda: muse.requests)
     for process_id in living(f"muse.py\0{command.folder}"):
         os.kill(process_id, signal.SIGKILL)
     worker.wait()
+    command.expire_leases()
     muse.reply = {"ok": True, "reply": "Booked."}
     command.run(*WORK)
     assert (stored(command).state, len(muse.requests)) == ("failed", 1)

@@ -11,7 +11,7 @@ import pytest
 from recovery import Queue
 from recovery.agents.command import CommandHandler
 from recovery.worker import Worker
-from tests.plugins.commands import line, living, on_sqlite, wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, line, living, on_sqlite, wait_for
 
 
 def stored(command, task_id):
@@ -125,20 +125,19 @@ def test_a_checkpoint_names_another_folder(command, program, tmp_path):
     assert stored(command, task_id).result == "good"
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_a_program_whose_supervisor_was_killed_too(command, program):
     """What is left of it is ended, and the program starts again."""
     command.send(line("a"))
-    arguments = program(
-        "echo begun >> effects; touch started; [ -e go ] || sleep 60; echo 1", "--lease-seconds", 2
-    )  # fmt: skip
+    arguments = program("echo begun >> effects; touch started; [ -e go ] || sleep 60; echo 1")
     worker = command.start(*arguments)
     wait_for((command.folder / "started").exists)
     worker.kill()
     for process_id in living(f"supervisor.py\0{command.folder.parent}"):
         os.kill(process_id, signal.SIGKILL)
     (command.folder / "go").touch()
+    command.expire_leases()
     assert command.run(*arguments[:-3], "--drain", *arguments[-3:]).out == "done     'a'\n"
     assert (command.folder / "effects").read_text() == "begun\n" * 2
 
@@ -156,13 +155,15 @@ def test_a_program_that_ignores_signals(command, program):
     assert stored(command, task_id).attempts == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_a_computer_sleeps_while_a_program_runs(command, program, tmp_path):
     """The worker, the program and its supervisor stop for several leases. Then they go on with the same attempt."""
     (task_id,) = command.send(line("a"))
     worker = command.start(
-        *program("touch started; while [ ! -e go ]; do sleep 0.1; done", "--lease-seconds", 1, "--once")
+        *program(
+            "touch started; while [ ! -e go ]; do sleep 0.1; done", "--lease-seconds", SHORT_LEASE_SECONDS, "--once"
+        )
     )
     wait_for((command.folder / "started").exists)
     process_ids = living(str(tmp_path))
@@ -170,7 +171,7 @@ def test_a_computer_sleeps_while_a_program_runs(command, program, tmp_path):
         for process_id in process_ids:
             with suppress(ProcessLookupError):  # The program always starts others.
                 os.kill(process_id, number)
-        time.sleep(4)  # Four leases, and time to notice that they have passed.
+        time.sleep(SHORT_LEASE_SECONDS * (2.5 if number == signal.SIGSTOP else 1))  # Then they notice the gap.
     (command.folder / "go").touch()
     assert command.end(worker).out.startswith("done")
     assert stored(command, task_id).attempts == 1
@@ -195,7 +196,7 @@ def test_a_cancelled_program(command, program):
 def test_a_program_without_a_worker_ends(command, program, tmp_path):
     """If no worker comes back, it is ended before another machine may start it."""
     command.send(line("a"))
-    worker = command.start(*program("touch started; sleep 60", "--lease-seconds", 1))
+    worker = command.start(*program("touch started; sleep 60", "--lease-seconds", SHORT_LEASE_SECONDS))
     wait_for((command.folder / "started").exists)
     worker.kill()
     wait_for(lambda: not living(f"mark={tmp_path}"))

@@ -30,8 +30,7 @@ def run(queue, tmp_path):
     return run_script
 
 
-@pytest.mark.slow
-def test_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
+def test_11_15_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
     script = r"""
         plan=$(recovery once -- sh -c 'echo ran >> plans; echo "{\"n\": 1}"; echo "{\"n\": 2}"')
         printf '\357\273\277%s\r\n\r\n' "$plan" | recovery call code --each -
@@ -51,18 +50,17 @@ def test_a_script_goes_on_after_each_wait(queue, run, clock, tmp_path):
     assert (run(script).result, (tmp_path / "plans").read_text()) == ("né 1\nné 2\nyes", "ran\n")
 
 
-@on_sqlite
 @pytest.mark.parametrize(
     "script",
     [
         'trap : TERM; trap "touch on" EXIT; if [ "$(recovery ask boss Go?)" != no ]; then touch on; fi',
         "setsid -w sh -c 'trap : TERM; recovery ask boss Go?; : > on'",
         'recovery ask boss Go? & until [ -e "$RECOVERY_RUN/steps/0.request" ]; do :; done; echo result',
-        pytest.param(f"{sys.executable} -m recovery ask -- boss -Go? || touch on", marks=pytest.mark.proof),
+        pytest.param(f"{sys.executable} -m recovery ask -- boss -Go? || touch on", marks=pytest.mark.slow),
     ],
     ids=["traps", "another group", "exit code 0", "the whole command"],
 )
-def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
+def test_11_16_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
     assert (run(script).state, len(queue.questions()), (tmp_path / "on").exists()) == ("suspended", 1, False)
     queue.answer(queue.questions()[0].task_id, "no", by="boss")
     assert run("echo next run").result == "next run"
@@ -86,7 +84,7 @@ def test_nothing_runs_past_an_open_question(queue, run, tmp_path, script):
         ("once -- ./missing", "pending", "exit code 127 in `recovery once`"),
     ],
 )
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, state, reason):
     task = run(f"recovery {step} || touch on")
     assert (task.state, (tmp_path / "on").exists()) == (state, False)
@@ -94,7 +92,7 @@ def test_a_script_never_sees_an_error_that_is_not_stored(run, tmp_path, step, st
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_failed_call_and_its_retry(queue, run, tmp_path):
     def refuse(payload):
         raise Permanent("no way")
@@ -127,9 +125,7 @@ def test_steps_need_a_worker(command):
     assert "--each FILE" in command.run("call", "--help").out
 
 
-@on_sqlite
-@pytest.mark.proof
-def test_then_hands_a_result_on(command, tmp_path):
+def test_11_20_then_hands_a_result_on(command, tmp_path):
     command.send(line("a"), line("b", payload={"text": 1}), line("c", payload={"list": 1}))
     script = "p=$(cat); case $p in *text*) echo words;; *list*) echo '[1]';; *) echo $p;; esac"
     options = ("--drain", "--as", "firm", "--then", "next")
@@ -140,7 +136,7 @@ def test_then_hands_a_result_on(command, tmp_path):
     assert {(task.sender, task.reply_to, task.hops) for task in tasks} == {("firm", "agent-a", 1)}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_script_is_taken_over_inside_a_step(command, tmp_path):
     """The next worker stores what `once` has printed meanwhile, and the script does not start again."""
     command.environment["XDG_DATA_HOME"] = str(tmp_path)

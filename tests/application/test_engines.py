@@ -140,7 +140,7 @@ def test_9_4_a_savepoint_that_comes_first(queue, engine, is_session):
 @each_engine
 def test_9_4_every_kind_of_statement(open_queue, engine):
     """Each driver binds parameters in its own way."""
-    queue = open_queue(principal="shop", clock=None)
+    queue = open_queue(principal="shop", clock=None, backoff=3600, lease_seconds=3600)
     with engine.begin() as connection:
         inside = queue.on(connection)
         inside.receive_all([envelope(f"m-{n}", deadline=None, payload={"%s": "é%"}) for n in range(6)], AUTH)
@@ -340,7 +340,7 @@ with recovery.Queue.open(sys.argv[1], principal="shop", max_hops=10**6, chain_ta
 """
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 @on_engines("plain", "prepared")
 def test_9_4_a_thousand_transactions_beside_a_busy_worker(database_url, engine):
     """Each loads a row, changes it and commits, every other one with a task. None fails."""

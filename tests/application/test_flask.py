@@ -10,7 +10,7 @@ from recovery import Queue
 from recovery.storage.schema import VERSION
 from tests.proof.environments import ROOT, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 FUNCTIONS = 100
 SHOP = """
 import os

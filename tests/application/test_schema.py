@@ -105,7 +105,7 @@ def test_9_14_doctor(command):
     assert command.run("doctor").code == 0
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @only_postgresql
 @pytest.mark.parametrize("arguments", [("--schema", "jobs", "--handler", "work_of:ok"), ("team.toml",)])
 def test_9_14_up(command, arguments):
@@ -118,7 +118,7 @@ def test_9_14_up(command, arguments):
         wait_for(lambda: queue.task(task_id).result == {"n": 1})
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @only_postgresql
 def test_9_14_deliver(command, receiver_url):
     """The receiver can have another schema, or none."""

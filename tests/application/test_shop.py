@@ -44,7 +44,7 @@ def test_a_handler_that_runs_twice_changes_the_stock_once(database_url, engine, 
     assert (asyncio.run(scenario()), stock_changes(engine)) == (["ann@example.com"], [-2])
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_commands(database_url, engine, tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
     commands = COMMANDS.replace("8000", str(free_port()))

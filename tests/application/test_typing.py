@@ -90,7 +90,7 @@ def use_repositories(session: Session) -> None:
 """
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_mypy_refuses_exactly_the_wrong_lines(tmp_path):
     (tmp_path / "shop.py").write_text(PROGRAM)
     command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", str(tmp_path / "shop.py")]

@@ -38,7 +38,7 @@ def test_pausing_an_unknown_queue_warns(command):
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_drain_says_what_it_waits_for_and_a_failure_keeps_the_output(command, tmp_path):
     command.send(line("a", max_attempts=1))
     command.run("pause", "default")

@@ -47,7 +47,7 @@ def test_a_task_without_a_title_is_named_by_what_was_asked(command):
     assert command.run("show", order).out.startswith(f"""task {order}  '{{"order": 7}}'\n""")
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("verb", ["work", "serve"])
 @pytest.mark.parametrize(("retention", "kept_days", "deleted_days"), [("5d", 4, 6), ("90d", 89, 91)])

@@ -101,7 +101,7 @@ def test_the_worst_texts_go_through_every_command(command):
 
 @pytest.mark.slow
 @on_sqlite
-@pytest.mark.parametrize("count", [4, pytest.param(60, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [4, pytest.param(60, marks=pytest.mark.release(part="soaks"))])
 def test_any_text_is_unchanged_in_json_and_harmless_elsewhere(command, count):
     @settings(
         derandomize=True, database=None, deadline=None, max_examples=count, suppress_health_check=list(HealthCheck)

@@ -49,7 +49,7 @@ def calls():
 
 
 @on_sqlite
-@pytest.mark.parametrize("share", [0.01, pytest.param(1, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("share", [0.01, pytest.param(1, marks=pytest.mark.release(part="soaks"))])
 def test_a_wrong_argument_gets_a_sentence(command, share):
     command.send(line("ended", deadline=1))
     every, faults = list(calls()), []
@@ -70,7 +70,7 @@ def test_a_home_that_cannot_be_written(command):
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [

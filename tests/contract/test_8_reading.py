@@ -290,7 +290,7 @@ def test_8_2_a_lost_task_waits(queue, clock, claimed):
 
 
 @also_async
-def test_8_2_queues(queue, clock, claimed):
+def test_8_13_queues(queue, clock, claimed):
     """Each queue has its numbers, and says whether it is paused."""
     queue.receive(envelope("later", queue="mail", delay=60), AUTH)
     queue.receive(envelope("now", queue="mail"), AUTH)

@@ -32,7 +32,7 @@ def twin(new_migrated):
     return Place(new_migrated())
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_9_3_a_process_is_killed(place, twin, method):
     """Killed before its COMMIT, a method has changed nothing; killed after it, everything. Then the work goes on."""

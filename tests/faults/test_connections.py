@@ -67,7 +67,7 @@ def test_10_1_wherever_the_connection_breaks(own_url, proxy, clock, is_answered,
         assert failed or is_answered  # An answer can be lost as late as with COMMIT.
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 def test_10_3_a_server_that_falls_silent(own_url, proxy, clock, monkeypatch):
     """The connection stays open, but nobody answers any more. The call ends all the same."""
     monkeypatch.setattr(postgresql_silence, "SILENT_SECONDS", 3.0)

@@ -307,8 +307,9 @@ def check_growth(url, seed, clock, seconds):
         measure.check(before, statistics, *crowds)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "6"))))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, int(os.environ.get(SEEDS_VARIABLE, "6"))))]
+)
 def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkeypatch, seed):
     if seed // 3 % 2:
         monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")

@@ -110,7 +110,7 @@ def test_clean_restarts_during_a_long_task(queue):
 
 
 @pytest.mark.parametrize("is_noticed", [False, True])
-def test_a_laptop_sleeps_during_a_task(defaults, open_queue, clock, is_noticed):
+def test_4_11_a_laptop_sleeps_during_a_task(defaults, open_queue, clock, is_noticed):
     """The lease has ended, but nobody else has the task: its result counts, and the handler runs once."""
     defaults.receive(envelope(deadline=None), AUTH)
     other = open_queue()
@@ -130,7 +130,7 @@ def test_a_laptop_sleeps_during_a_task(defaults, open_queue, clock, is_noticed):
 
 
 @pytest.mark.parametrize("error", [Unavailable(), CommitUnknown()])
-def test_the_database_is_away_when_a_handler_ends(defaults, clock, caplog, error):
+def test_4_10_the_database_is_away_when_a_handler_ends(defaults, clock, caplog, error):
     """The worker keeps the result until it can be stored, says so once, and the work is not done again."""
     defaults.receive(envelope(deadline=None), AUTH)
     away: Any = Away(defaults, clock, error)

@@ -200,7 +200,7 @@ def test_a_second_name_is_refused(url, tmp_path):
         programs.open_queue(url)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_9_7_a_file_that_is_mounted_by_itself_is_refused(url, tmp_path):
     """In a container that sees only the database file, and not the log beside it."""
     (tmp_path / "inside").mkdir()

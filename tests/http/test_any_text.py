@@ -124,7 +124,7 @@ def test_any_text(api, clock):
     check_texts(api, rng, [*zip(WHOLE, WHOLE, strict=True), *random_pairs(rng, 2)])
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="web")
 def test_many_more_texts(api, clock):
     clock.advance(time.time() - 1000)
     rng = random.Random(22)

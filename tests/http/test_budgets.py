@@ -25,7 +25,7 @@ from recovery.model.inputs.costs import RunCost
 from recovery.worker import Worker
 from tests.http.test_views import Visitor
 from tests.http.test_webhooks_in import github, post
-from tests.plugins.commands import on_sqlite, wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, on_sqlite, wait_for
 from tests.plugins.queues import AUTH, envelope
 
 SPENT = "budget spent: the request has cost $1.00, and its budget is $1.00"
@@ -91,7 +91,8 @@ def test_16_1_a_handler_that_is_killed_or_loses_its_claim_has_its_cost(command):
     with Queue.open(command.url, principal="me") as queue:
         for name, usd in (("dies", 0.5), ("loses", 2)):
             task_id = queue.send(name, {}).task_id
-            command.run("work", "--queue", name, "--handler", f"costly:{name}", "--once", "--lease-seconds", "1")
+            options = ("--queue", name, "--once", "--lease-seconds", SHORT_LEASE_SECONDS)
+            command.run("work", "--handler", f"costly:{name}", *options)
             assert queue.task(task_id).cost_usd == usd
 
 
@@ -332,7 +333,7 @@ def test_a_task_without_a_budget_needs_no_statement_for_costs(own_queue, engine)
     assert statements and not [text for text in statements if "task_costs" in text]
 
 
-@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_16_1_reports_that_race_are_counted_once(shop, rounds):
     for _ in range(rounds):
         task_id, barrier = shop.send("default", {}).task_id, threading.Barrier(2)

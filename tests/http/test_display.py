@@ -6,7 +6,6 @@ from recovery import Queue
 from tests.plugins.commands import line, on_sqlite
 from tests.plugins.steps import started
 
-pytestmark = on_sqlite
 ORDINARY = [
     "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645",  # Persian
     "\u05e9\u05dc\u05d5\u05dd!\u200f",  # Hebrew
@@ -31,12 +30,14 @@ def check_question(shown):
     assert shown.count("\\r") == shown.count("a\\rb")  # No line ends with one.
 
 
+@on_sqlite
 def test_1_6_a_question_in_a_terminal(command):
     with Queue.open(command.url, principal="firm") as queue:
         started(queue, asks)
     check_question(command.run("questions").out)
 
 
+@on_sqlite
 def test_1_6_a_question_on_the_page(api, open_queue):
     started(open_queue(principal="firm"), asks)
     path = f"/tasks/{api.queue.questions()[0].task_id}"
@@ -52,6 +53,7 @@ def test_1_6_a_list_has_ids_and_prompts_as_they_are_written(command, text):
 
 
 @pytest.mark.slow
+@on_sqlite
 def test_1_6_a_traceback_has_no_control_characters(command):
     command.send(line("a"))
     (command.folder / "loud.py").write_text("def run(payload):\n    raise ValueError(chr(27) + '[2J')")
@@ -59,6 +61,7 @@ def test_1_6_a_traceback_has_no_control_characters(command):
     assert "ValueError" in ran.err and "\x1b" not in ran.err + ran.out
 
 
+@on_sqlite
 def test_1_6_the_reason_of_a_pause_stays_in_its_line(command):
     command.send(line("a"))
     command.run("pause", "default", "--why", "deploy\nError: forged")

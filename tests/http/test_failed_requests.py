@@ -9,8 +9,6 @@ from recovery.testing import run_claimable, run_request
 from tests.plugins.commands import on_sqlite
 from tests.plugins.steps import app_of, started
 
-pytestmark = on_sqlite
-
 
 @pytest.fixture
 def firm(database_url):
@@ -27,7 +25,6 @@ def decline(payload):
     raise Permanent("card declined")
 
 
-@pytest.mark.slow
 def test_3_5_the_idempotency_key_of_a_call_survives_retries(remote):
     claims = []
     app = app_of(
@@ -41,6 +38,7 @@ def test_3_5_the_idempotency_key_of_a_call_survives_retries(remote):
     assert [claim.idempotency_key for claim in claims] == [claims[0].task_id] * 3 + [claims[3].task_id]
 
 
+@on_sqlite
 def test_3_5_a_program_gets_the_idempotency_key(firm, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     first = firm.send("pay", {}).task_id
@@ -49,6 +47,7 @@ def test_3_5_a_program_gets_the_idempotency_key(firm, tmp_path, monkeypatch):
     assert run_request(firm, app_of(), firm.retry(first).task_id, stubs=stubs).result == first
 
 
+@on_sqlite
 def test_a_stub_holds_for_one_run(firm):
     app = app_of(request=pay_both, pay=lambda _: "real")
     for stubs, result in (({"pay": lambda _: "stub"}, "stub"), (None, "real")):
@@ -56,6 +55,7 @@ def test_a_stub_holds_for_one_run(firm):
 
 
 @pytest.mark.parametrize("arguments", [["v2"], ["--queue", "request"]])
+@on_sqlite
 def test_cancel_warns_of_a_running_call(firm, command, arguments):
     request = started(firm, pay_both, message_id="v2")
     assert command.run("cancel", *arguments).err.count("Warning") == 0
@@ -68,6 +68,7 @@ def test_cancel_warns_of_a_running_call(firm, command, arguments):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["failed", "cancelled"])
+@on_sqlite
 def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, end):
     """Also for the call of a call, but not for one that is done, has not begun, or may be attempted again anyway."""
     calls = [*[Message("pay", {}, max_attempts=1)] * 3, Message("check", {})]
@@ -95,15 +96,18 @@ def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, 
     assert begun.task_id[:12] in command.run("retry", "--state", "cancelled", "--dry-run").err
 
 
+@on_sqlite
 def test_cancel_names_a_call_by_its_place(firm, command):
     started(firm, pay_both)
     assert command.run("cancel", firm.tasks()[0].task_id).out == """cancelled  'pay: step 1, item 2 {"n": 2}'\n"""
 
 
+@on_sqlite
 def test_the_method_name_tasks_leads_to_list(command):
     assert "Did you mean 'list'?" in command.run("tasks").err
 
 
+@on_sqlite
 def test_lists_and_logs_tell_parts_and_retries_apart(firm, command):
     request = started(firm, pay_both, message_id="v2")
     run_claimable(firm, app_of(request=pay_both, pay=decline))
@@ -118,6 +122,7 @@ def test_lists_and_logs_tell_parts_and_retries_apart(firm, command):
     assert "asked the bank" in command.run("logs", call, "--exact").out
 
 
+@on_sqlite
 def test_a_refused_answer_says_who_can_answer_what(firm, command, api):
     with Queue.open(api.url.replace("//", f"//:{firm.create_token('tom', sends_to=['request'])}@")) as tom:
         tom.send("request", {}, message_id="v2", deadline=4e9)
@@ -132,6 +137,7 @@ def test_a_refused_answer_says_who_can_answer_what(firm, command, api):
     assert "Pay?" not in hidden
 
 
+@on_sqlite
 def test_status_lists_no_person_as_a_queue(firm, command):
     for _ in range(2):
         started(firm, lambda _, task: task.ask("maria", "Pay?"))
@@ -139,6 +145,7 @@ def test_status_lists_no_person_as_a_queue(firm, command):
     assert ["maria" in part for part in command.run("status").out.split("Needs attention")] == [False, True]
 
 
+@on_sqlite
 def test_send_takes_a_payload_and_warns_of_json_as_a_text(firm, command):
     send = ("send", "--as", "me")
     assert "--payload" in command.run(*send, '{"a": 1}').err
@@ -148,5 +155,6 @@ def test_send_takes_a_payload_and_warns_of_json_as_a_text(firm, command):
     assert [task.payload for task in firm.tasks()] == [{"a": 1}, {"prompt": '{"a": 1}'}]
 
 
+@on_sqlite
 def test_the_help_says_whom_then_is_for(command):
     assert "Not for Python handlers" in " ".join(command.run("work", "--help").out.split())

@@ -62,7 +62,7 @@ def test_8_15_output_is_stored_while_a_program_runs(database_url, command, tmp_p
     assert command.run("logs", "m-1", "--json").json_lines()[0]["output"].startswith("\x1b[31m")
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_8_15_more_output_than_fits_one_renewal_arrives_whole(database_url):
     def handler(payload, claim):
         handlers.log(claim.task_id * 200)

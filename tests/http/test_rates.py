@@ -60,7 +60,7 @@ def test_14_13_work_goes_on_but_a_retry_counts(api, queue, monkeypatch):
     assert api.call("POST", f"/v1/tasks/{task_id}/retry", {}, token)[0] == 429
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_14_12_two_services_share_a_rate(api, queue, clock, database_url, rounds):
     token = limited(queue, "2/minute")
     with ApiInThread(database_url, clock=clock) as other, ThreadPoolExecutor(4) as threads:
@@ -79,7 +79,6 @@ def test_14_14_the_command_waits_and_sends_a_file_that_is_longer_than_the_rate(c
     assert (ran.code, ran.out.count("stored"), clock.now) == (0, 4, 1001)
 
 
-@on_sqlite
 def test_14_14_a_coroutine_that_waits_can_be_cancelled(queue, database_url, monkeypatch):
     async def cancel_second(url):
         async with AsyncQueue.open(url) as remote:

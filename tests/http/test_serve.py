@@ -11,7 +11,7 @@ from http.client import HTTPResponse
 import pytest
 
 from recovery import Queue, migrate
-from tests.plugins.commands import living, on_sqlite, wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, living, on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.service import Api
 
@@ -37,7 +37,7 @@ def tokens(database_url):
 @on_sqlite
 def test_a_program_sends_and_waits_while_the_worker_is_killed(command):
     """The service creates the database, runs the workers, and starts them again. The answer comes after the lease."""
-    api = Api(command, "up", "--handler", "work_of:waits", "--lease-seconds", 2, "--owner", "w")
+    api = Api(command, "up", "--handler", "work_of:waits", "--lease-seconds", SHORT_LEASE_SECONDS, "--owner", "w")
     token = command.run("token", "create", "shop", "--send", "default").out.strip()
     status, sent = api.call("POST", "/v1/tasks", MESSAGE, token)
     assert (status, sent["duplicate"]) == (202, False)

@@ -13,8 +13,6 @@ from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, envelope
 from tests.plugins.steps import Bank, app_of, attention, payroll, started
 
-pytestmark = on_sqlite
-
 
 @pytest.fixture
 def firm(open_queue):
@@ -42,6 +40,7 @@ def failed_payroll(queue, bank):
 
 
 @pytest.mark.slow
+@on_sqlite
 def test_11_8_every_way_to_retry_has_the_same_warnings(api, firm, client, command):
     request, boss = failed_payroll(firm, Bank("ann")), client("boss", operates=True)
     warnings = firm.retry_warnings([request])[request]
@@ -57,6 +56,7 @@ def test_11_8_every_way_to_retry_has_the_same_warnings(api, firm, client, comman
 
 
 @pytest.mark.slow
+@on_sqlite
 def test_6_13_a_worker_with_a_token_takes_named_and_kept_steps(firm, client):
     """A kept call that is not done needs the right to send it."""
     bank, mails, words = Bank("ann", "eve"), [], ["a"]
@@ -81,6 +81,7 @@ def test_6_13_a_worker_with_a_token_takes_named_and_kept_steps(firm, client):
     assert "have changed since" in firm.explain(task.task_id).steps[0].remarks[0]
 
 
+@on_sqlite
 def test_6_15_a_sender_cannot_overrule_a_cancel_or_resolve(api, firm, client):
     """On the page, such a task does not keep the others from their retry."""
     agent = client("agent", sends_to=["q"])
@@ -97,6 +98,7 @@ def test_6_15_a_sender_cannot_overrule_a_cancel_or_resolve(api, firm, client):
     assert [firm.task(task_id).retried_as is None for task_id in (overruled, own)] == [True, False]
 
 
+@on_sqlite
 def test_6_9_the_worker_of_a_call_does_not_see_its_request(firm, client):
     def handler(payload, task):
         return [task.call("translate", {}), "secret"]
@@ -107,6 +109,7 @@ def test_6_9_the_worker_of_a_call_does_not_see_its_request(firm, client):
     assert (firm.task(request).state, translator.task(request)) == ("done", None)
 
 
+@on_sqlite
 def test_5_10_resolve_through_the_api(api, firm, client, unchanged):
     first, second = (firm.send("q", {}, deadline=1.0).task_id for _ in range(2))
     boss = client("boss", operates=True)
@@ -119,6 +122,7 @@ def test_5_10_resolve_through_the_api(api, firm, client, unchanged):
     assert "closed by 'boss'" in str(boss.explain(second))
 
 
+@on_sqlite
 def test_5_10_resolve_with_the_command(firm, command, clock):
     bank = Bank("ann", "eve")
     failed_payroll(firm, bank)
@@ -138,6 +142,7 @@ def test_5_10_resolve_with_the_command(firm, command, clock):
 
 
 @pytest.mark.parametrize("arguments", [["retry", "may"], ["resolve", "may", "--result", "1"]], ids=["retry", "resolve"])
+@on_sqlite
 def test_11_8_on_a_terminal_a_warning_is_followed_by_a_question(firm, command, unchanged, monkeypatch, arguments):
     failed_payroll(firm, Bank("ann"))
     monkeypatch.setattr("io.TextIOWrapper", type("Terminal", (io.TextIOWrapper,), {"isatty": lambda _: True}))
@@ -146,6 +151,7 @@ def test_11_8_on_a_terminal_a_warning_is_followed_by_a_question(firm, command, u
     assert command.run(*arguments, "--yes").out.startswith(("retried", "resolved"))
 
 
+@on_sqlite
 def test_cancel_warns_of_a_running_call_that_it_names(firm, command):
     started(firm, payroll, deadline=4e9)
     with Queue.open(command.url) as real:
@@ -153,6 +159,7 @@ def test_cancel_warns_of_a_running_call_that_it_names(firm, command):
     assert "had begun" in command.run("cancel", "--queue", "pay").err
 
 
+@on_sqlite
 def test_5_10_a_bulk_retry_leaves_closed_tasks_alone(firm, command):
     for name in ("a", "b"):
         firm.send("q", {}, message_id=name, deadline=1.0)
@@ -163,6 +170,7 @@ def test_5_10_a_bulk_retry_leaves_closed_tasks_alone(firm, command):
     assert (ran.code, retry.message_id, round(retry.deadline - retry.received_at)) == (0, "b", 30 * 86_400)
 
 
+@on_sqlite
 def test_5_10_resolve_on_the_page(api, firm):
     request, page = failed_payroll(firm, Bank("ann")), Visitor(api, "boss", operates=True)
     path = f"/tasks/{sent(firm, 'pay')[0].task_id}"
@@ -188,6 +196,7 @@ def test_8_17_a_bulk_cancel_touches_only_what_was_confirmed(api, firm, monkeypat
     assert (firm.counts().ended["cancelled"], firm.counts().open["pending"]) == (5, 5)
 
 
+@on_sqlite
 def test_8_10_a_restore_lists_the_tokens_that_are_valid(open_queue, command):
     with open_queue() as queue:
         queue.create_token("leaked", operates=True)

@@ -23,7 +23,6 @@ def watched(queue):
     return task_id
 
 
-@pytest.mark.slow
 def test_8_16_steps_have_times_and_values_and_loops_are_folded(open_queue, clock):
     queue, began_at = open_queue(principal="shop"), clock.now
     story = queue.explain(watched(queue))

@@ -84,8 +84,6 @@ def test_6_13_times_and_large_values_are_as_with_a_database(client, clock, queue
     assert queue.task(task_id).result == ["é" * 5_000, "Because."]
 
 
-@pytest.mark.slow
-@on_sqlite
 def test_6_13_a_worker_takes_only_the_steps_that_its_token_allows(client, api, queue, unchanged):
     worker = client("firm", **RIGHTS)
     for handler in (lambda _, task: task.call("bank", {}), lambda _, task: task.ask("bank", "May I?")):
@@ -112,7 +110,6 @@ def test_6_13_a_worker_takes_only_the_steps_that_its_token_allows(client, api, q
     assert {api.call("POST", f"/v1/claims/{verb}", once, token)[0] for verb in ("steps", "once")} == {409}
 
 
-@pytest.mark.slow
 def test_6_14_who_may_answer(client, queue):
     worker, boss = client("firm", **RIGHTS), client("boss", answers=True)
     request = started(worker, lambda _, task: task.ask("boss", "Publish?", ["yes", "no"]))
@@ -213,7 +210,7 @@ def test_doctor_finds_what_the_sweep_will_mend(firm, engine):
     assert not any("Suspended" in finding.sentence for finding in firm.doctor())
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("option", ["--max-hops", "--chain-tasks-max"])
 def test_work_and_serve_take_the_limits_of_a_chain(firm, command, token, option):

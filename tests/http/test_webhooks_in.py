@@ -20,7 +20,7 @@ from tests.plugins.service import Api
 
 PULL = {"action": "opened", "pull_request": {"number": 7, "title": "a+b & 100% Grüße\0", "labels": [{"id": 1, "x": 2}]}}
 MCP = {"X-MCP-Subscription-Id": "sub_1"}
-ROUNDS = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+ROUNDS = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 
 
 def post(api, hook, body=PULL, delivery="d-1", event="pull_request", age_minutes=0, **changes):
@@ -209,7 +209,6 @@ def test_14_4_a_standard_webhook_is_known_by_its_id(api, queue):
     )
 
 
-@on_sqlite
 def test_14_5_events_and_fields_are_chosen(api, queue, unchanged):
     assert post(api, github(queue), event="ping")[1]["ignored"]
     fields = ["pull_request.number", "pull_request.labels.id", "missing.x"]
@@ -250,7 +249,7 @@ def test_14_7_a_refusal_needs_attention_until_it_is_redelivered(api, queue, cloc
     assert refused(queue) == []
 
 
-def test_14_7_a_standard_webhook_that_is_too_large_or_untimely_is_recorded(api, queue):
+def test_14_6_and_14_7_a_standard_webhook_that_is_too_large_or_untimely_is_recorded(api, queue):
     hook = standard(queue)
     assert post(api, hook, b" " * 5_000_000, "huge")[0] == 413
     for name, minutes in (("late", 6), ("early", -60)):
@@ -291,7 +290,6 @@ def test_14_7_a_delivery_whose_signature_cannot_be_confirmed_is_logged(api, queu
     assert "s3cr3t" not in str(lines)
 
 
-@on_sqlite
 def test_14_2_one_of_several_signatures_is_enough(api, queue):
     hook, at = standard(queue), datetime.now(UTC)
     signatures = f"v1,AAAA {standardwebhooks.Webhook(hook.secret).sign('m-1', at, '{}')} v1a,BBBB"
@@ -311,7 +309,6 @@ def test_14_7_a_refusal_during_an_outage_is_recorded_afterwards(api, queue):
     assert refused(queue) == ["lost"]
 
 
-@on_sqlite
 def test_14_8_mcp_events(api, queue):
     hook, check = standard(queue, events=["alert"], fields=["data.id"]), {"type": "verification", "challenge": "n0nce"}
     assert post(api, hook, check, **MCP) == (200, {"challenge": "n0nce"})
@@ -356,7 +353,7 @@ def test_the_commands(command):
     assert [command.run("webhook", "remove", "pulls").code for _ in range(2)] == [0, 1]
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_pull_request_wakes_an_agent_whose_reply_arrives_by_webhook(command, agent):
     """The agent has only a token, and the service is killed after its answer. Its second webhook gets the reply."""
     with Queue.open(command.url) as queue:

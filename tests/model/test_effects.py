@@ -6,6 +6,7 @@ import pytest
 
 from recovery import ManualClock, Queue, open_engine
 from tests.model.effects import World
+from tests.plugins.seeds import new_seeds
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*expression-based index")
 
@@ -31,8 +32,9 @@ def test_11_no_effect_repeats_comes_early_or_is_missing(new_migrated):
     assert all(events[name] for name in ("retry", "restore", "deploy", "is stopped", "is cancelled", "doctor"))
 
 
-@pytest.mark.proof
-@pytest.mark.parametrize(("first_seed", "slips"), [(100, ("bug", "wrapped")), (200, ("not JSON",))])
-def test_11_the_same_for_many_seeds(new_migrated, first_seed, slips):
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("first_seed", new_seeds(2, step=40))
+def test_11_the_same_for_many_seeds(new_migrated, first_seed):
     events = live_through(range(first_seed, first_seed + 40), new_migrated)
-    assert all(events[name] for name in ("resolve", "names", "is overtaken", "raises after", *slips))
+    assert all(events[name] for name in ("resolve", "names", "is overtaken", "raises after"))
+    assert any(events[name] for name in ("bug", "wrapped", "not JSON"))

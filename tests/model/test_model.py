@@ -11,9 +11,10 @@ import pytest
 from recovery import Envelope, Fenced, PayloadCollision, WrongState
 from tests.model.model import BACKOFF_SECONDS, DELIVERY_ATTEMPTS, LEASE_SECONDS, MAX_HOPS, Model
 from tests.plugins.queues import AUTH
+from tests.plugins.seeds import new_seeds
 
 STEPS, STEPS_BETWEEN_CHECKS = 300, 15
-SEEDS = [*range(3), *(pytest.param(seed, marks=pytest.mark.proof) for seed in range(3, 10))]
+SEEDS = [*range(3), *new_seeds(7)]
 OWNERS = ("w-1", "w-2")
 QUEUES = (("default",), ("mail",), ("default", "mail"))
 RESULTS = (1, {"a": [None]})

@@ -21,6 +21,7 @@ from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.testing import run_claimable
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, LEASE_SECONDS, SETTINGS, envelope
+from tests.plugins.seeds import new_seeds
 
 pytestmark = only_postgresql
 STEPS = 250
@@ -154,7 +155,7 @@ def histories(new_migrated, monkeypatch, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.proof) for seed in range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *new_seeds(5)])
 def test_9_17_both_paths_leave_the_same_tables(histories):
     short, long = histories
     for number in range(STEPS):

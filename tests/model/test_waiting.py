@@ -9,8 +9,9 @@ from recovery.worker import Worker
 from tests.model.model import BACKOFF_SECONDS, LEASE_SECONDS
 from tests.model.test_model import QUEUES, Walk
 from tests.model.waiting import PERSON, QUESTION_SECONDS, RETRY_SECONDS, SLEEP_SECONDS, WORKER, WaitingModel
+from tests.plugins.seeds import new_seeds
 
-WALKS = [(0, 120), *(pytest.param(seed, 400, marks=pytest.mark.proof) for seed in range(1, 6))]
+WALKS = [(0, 120), *new_seeds(5, 400)]
 
 
 class WaitingWalk(Walk):

@@ -27,6 +27,8 @@ from tests.plugins import fork_server
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_SECONDS = 60.0
+SHORT_LEASE_SECONDS = 5
+"""For a test that has to wait for a real lease. A busy machine can outlast a shorter one."""
 HANDLERS = '''
 import asyncio, os, subprocess, sys, time
 from pathlib import Path
@@ -262,15 +264,10 @@ class Command:
             mock.patch.dict(os.environ, self._variables(environment), clear=True),
             mock.patch.multiple(sys, argv=["recovery", *map(str, arguments)], stdin=typed, stdout=out, stderr=err),
         ):
-            handler = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"`{arguments[0]}` did not end."))
-            signal.alarm(int(PATIENCE_SECONDS))
             try:
                 main()
             except SystemExit as ended:
                 code = ended.code
-            finally:
-                signal.alarm(0)
-                signal.signal(signal.SIGALRM, handler)
         return Ran(code, out.getvalue(), err.getvalue())
 
     def _variables(self, environment: dict[str, str]) -> dict[str, str]:
@@ -291,6 +288,11 @@ class Command:
         process = self.start("work", "--handler", f"work_of:{function}", *arguments, **environment)
         wait_for((self.folder / "started").exists)
         return process
+
+    def expire_leases(self) -> None:
+        """End the leases of workers that the test has killed, so that it need not wait for a short one."""
+        with Queue.open(self.url) as queue, queue.engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE tasks SET lease_until = 1 WHERE state = 'running'")
 
     def counts(self) -> Counts:
         """What `recovery status` counts."""

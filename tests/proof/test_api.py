@@ -11,7 +11,7 @@ from recovery import Queue
 from tests.plugins.commands import on_sqlite
 from tests.plugins.service import Api
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="web")
 EXCLUDED = "positive_data_acceptance"
 """A schema cannot say that a task has no deadline beside expires_in, or that a name has 128 bytes."""
 REPEATABLE = ["--generation-deterministic", "--workers", "1"]

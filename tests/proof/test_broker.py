@@ -28,7 +28,7 @@ from tests.plugins.commands import PATIENCE_SECONDS, ROOT, wait_for
 from tests.plugins.ports import free_port
 from tests.proof.test_docs import FILE_NAME
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="soaks")
 BLOCK = re.compile(r"^```(python|py|sh)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 ORDER_IDS = range(5)
 CHANGES_PER_BATCH = 3

@@ -21,7 +21,7 @@ from shutil import which
 
 import pytest
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_SECONDS = 120.0
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
@@ -66,9 +66,11 @@ def run(language, text, folder):
             command, cwd=folder, env=environment, stdout=printed, stderr=printed, stdin=subprocess.DEVNULL,
             start_new_session=True,
         )  # fmt: skip
-        code = process.wait(PATIENCE_SECONDS)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(PATIENCE_SECONDS)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
+        code = process.wait()
         printed.seek(0)
         output = printed.read()
     assert code == 0, f"{text}\n{output}"

@@ -18,7 +18,7 @@ from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
 from tests.proof.environments import run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 EXAMPLES = ROOT / "examples"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 SOURCES = sorted([*EXAMPLES.glob("*/*.py"), *EXAMPLES.glob("*/*.toml")])

@@ -1,4 +1,4 @@
-"""The tests notice each fault in `faults.txt`. Their own runs show that they pass without one."""
+"""The tests that `.ci/run` runs notice each fault in `faults.txt`."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,12 +16,12 @@ import pytest
 from tests.plugins.databases import BACKENDS, VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 
-pytestmark = pytest.mark.proof
+pytestmark = [pytest.mark.release(part="faults"), pytest.mark.timeout(900)]
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("tests/races", "tests/model", "tests/contract", "tests/faults")
 FILES = ("tests/http/test_budgets.py",)
 TEST = re.compile(r"def (test_\w+)")
-SECONDS_MAX = 600
+FAILED = re.compile(r"^FAILED (\S+::\w+(?:\[.*?\](?= - |$))?)", re.MULTILINE)
 
 
 class Fault(NamedTuple):
@@ -51,24 +52,38 @@ def modules_for(expression):
     ]
 
 
+def failures(copy, server, *arguments):
+    """Run tests in a copy of the project until one fails, and return its id. An error in a fixture does not count."""
+    options = ("-x", "-q", "--tb=line", "-rf", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-p", "timeout")
+    variables = {URL_VARIABLE: server.admin_url, VARIABLE: ",".join(BACKENDS), "PYTHONPATH": str(copy)}
+    ran = subprocess.run(
+        [sys.executable, "-m", "pytest", *options, "-m", "not release", *arguments],
+        check=False,
+        cwd=copy,
+        env=os.environ | variables | {"COLUMNS": "1000"},
+        capture_output=True,
+        text=True,
+    )
+    failed = FAILED.findall(ran.stdout)
+    assert ran.returncode == bool(failed), ran.stdout[-2000:] + ran.stderr[-2000:]
+    return failed
+
+
+@cache
+def passes_without_a_fault(server, test):
+    return not failures(ROOT, server, test)
+
+
 @pytest.mark.parametrize("fault", list(faults()), ids=lambda fault: fault.name)
 def test_the_fault_is_noticed(tmp_path, postgres_server, fault):
-    """In a copy of the library with the fault, at least one of the named tests fails."""
+    """One of the named tests fails twice in a copy of the library with the fault, and passes without it."""
     unused = shutil.ignore_patterns("*.pyc.*", "baselines")  # The first are being written.
     for folder in ("recovery", "migrations", "benchmarks", "tests", "tools"):
         shutil.copytree(ROOT / folder, tmp_path / folder, ignore=unused)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     changed = tmp_path / "recovery" / fault.file
     changed.write_text(changed.read_text().replace(fault.old, fault.new))
-    options = ("-x", "-q", "--tb=line", "-p", "no:cacheprovider", "--disable-plugin-autoload", "-k", fault.tests)
-    variables = {URL_VARIABLE: postgres_server.admin_url, VARIABLE: ",".join(BACKENDS), "PYTHONPATH": str(tmp_path)}
-    ran = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *modules_for(fault.tests)],
-        check=False,
-        cwd=tmp_path,
-        env=os.environ | variables,
-        capture_output=True,
-        text=True,
-        timeout=SECONDS_MAX,
-    )
-    assert (ran.returncode, " failed" in ran.stdout) == (1, True), ran.stdout[-2000:]
+    failed = failures(tmp_path, postgres_server, "-k", fault.tests, *modules_for(fault.tests))
+    assert failed, "no test has noticed the fault"
+    assert failures(tmp_path, postgres_server, *failed) == failed, "the test has failed by chance"
+    assert passes_without_a_fault(postgres_server, *failed), "the test also fails without the fault"

@@ -14,7 +14,7 @@ from recovery import Queue, Receiver
 from tests.proof.environments import ROOT, new_environment, run
 from tests.proof.test_docs import BLOCK
 
-pytestmark = pytest.mark.proof
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2)
 WORKERS_ROW = re.compile(r"^recovery work +2 +10 ", re.MULTILINE)
 
@@ -50,7 +50,7 @@ def installed(tmp_path_factory):
     return install
 
 
-@pytest.mark.parametrize("source", [wheel, git_url])
+@pytest.mark.parametrize("source", [wheel, pytest.param(git_url, marks=pytest.mark.release(part="versions"))])
 def test_a_message_goes_its_whole_way(installed, source, empty_url, tmp_path):
     """Migrate, send, work and deliver; then the contention benchmark on the same database."""
     recovery = partial(run, installed(source), cwd=tmp_path, RECOVERY_URL=empty_url)
@@ -104,12 +104,14 @@ def test_the_readme_on_a_fresh_clone(tmp_path):
     assert results(f"sqlite:///{clone}/shop.db") == ["Order 7 is confirmed."]
 
 
+@pytest.mark.release(part="benchmarks")
 def test_the_extra_bench_starts_servers_and_draws(installed, tmp_path):
     printed = run(installed(wheel), *CONTENTION, "--embedded", "--out", ".", cwd=tmp_path)
     assert WORKERS_ROW.search(printed.partition("PostgreSQL:")[2])
     assert (tmp_path / "contention.png").exists()
 
 
+@pytest.mark.release(part="tortures")
 @pytest.mark.torture
 def test_the_torture_needs_no_extra(installed, tmp_path):
     """It finds its own handlers in the installed package, and leaves nothing behind."""

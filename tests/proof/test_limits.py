@@ -11,9 +11,9 @@ from benchmarks.torture.limits import Limits, starts, violations
 from recovery import Message, Queue
 from recovery.testing import Place
 from recovery.testing.tables import read_queue
-from tests.plugins.commands import wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, wait_for
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="soaks")
 LIMITS = Limits("default", per_second=20, running=5)
 HANDLER = "import random, time\ndef run(payload):\n    time.sleep(random.choice([0.02] * 30 + [0.6]))\n"
 
@@ -29,7 +29,7 @@ def signal_all(process, number):
 
 def test_17_2_and_17_4_eight_processes_keep_the_limits(command, database_url):
     def start():
-        return command.start("work", "--handler", "paced:run", "--slots", 3, "--lease-seconds", 1)
+        return command.start("work", "--handler", "paced:run", "--slots", 3, "--lease-seconds", SHORT_LEASE_SECONDS)
 
     (command.folder / "paced.py").write_text(HANDLER)
     chance = random.Random(0)
@@ -41,7 +41,7 @@ def test_17_2_and_17_4_eight_processes_keep_the_limits(command, database_url):
         for _ in range(4):
             frozen, killed = chance.sample(range(8), 2)
             signal_all(workers[frozen], signal.SIGSTOP)
-            time.sleep(1.3)  # Longer than a lease.
+            time.sleep(SHORT_LEASE_SECONDS * 1.3)  # Longer than a lease.
             signal_all(workers[frozen], signal.SIGCONT)
             signal_all(workers[killed], signal.SIGKILL)
             workers[killed] = start()

@@ -10,17 +10,29 @@ from tests.plugins.databases import VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 from tests.proof.environments import ROOT, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 OFF = {SHORT_PATHS_VARIABLE: "off"}
+SECTIONS_2_TO_5 = sorted(ROOT.glob("tests/contract/**/test_[2-5]_*.py"))
 
 
-@pytest.mark.parametrize("suites", [["tests/contract"], ["tests/races", "tests/model/test_model.py"]], ids=" ".join)
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(
+    "suites",
+    [
+        pytest.param(SECTIONS_2_TO_5, id="sections 2 to 5"),
+        pytest.param(["tests/contract"], id="contract", marks=pytest.mark.release(part="repeats")),
+        pytest.param(
+            ["tests/races", "tests/model/test_model.py"], id="races", marks=pytest.mark.release(part="repeats")
+        ),
+    ],
+)
 def test_the_tests_pass(postgres_server, suites):
     variables = OFF | {URL_VARIABLE: postgres_server.admin_url, VARIABLE: "postgresql"}
     options = ("-q", "--tb=short", "-p", "no:cacheprovider", "-k", "postgresql")
     run(sys.executable, "-m", "pytest", *options, *suites, cwd=ROOT, **variables)
 
 
+@pytest.mark.release(part="tortures")
 @pytest.mark.torture
 def test_the_torture_loses_nothing():
     command = ("recovery", "torture", "--embedded", "--minutes=0.1", "--seed=1", "--json")

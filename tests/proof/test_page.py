@@ -18,7 +18,7 @@ from tests.plugins.service import Api, ApiInThread
 from tests.plugins.sites import SECRET, Site
 from tests.plugins.steps import Firm, started
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="web")
 at_both_widths = pytest.mark.parametrize("page", [1200, 390], indirect=True)
 HOSTILE = "</textarea></pre><img src=x onerror=alert(1)><button>yes</button>\u202e" + "W" * 150
 CUT_OFF = """[...document.querySelectorAll("body *:not(svg *, thead, thead *, .unseen)")].filter((box) =>

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from recovery import Message, Queue
 from tests.plugins.commands import wait_for
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 TASKS, KILLS = 300, 20
 SHOP = """
 import asyncio, os, random, time

@@ -19,7 +19,7 @@ from tests.plugins.commands import ROOT, living, wait_for
 from tests.plugins.ports import free_port
 from tests.proof.test_docs import BLOCK
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 AGENT = '"sh", "-c", "touch started; until [ -e go ]; do sleep 0.2; done; echo $0"'
 
 

@@ -12,7 +12,7 @@ from benchmarks.harness.databases import IMAGE, Tables
 from recovery import Queue
 from tests.plugins.databases import only_postgresql
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="tortures")
 
 
 def torture(*options):

@@ -10,7 +10,7 @@ from tests.faults.test_growth import SEEDS_VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 from tests.proof.environments import ROOT, new_environment, run
 
-pytestmark = pytest.mark.proof
+pytestmark = [pytest.mark.release(part="versions"), pytest.mark.timeout(2400)]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
 CORE = ("tests/contract", "tests/faults/test_growth.py", "tests/upgrade/test_released.py", "tests/cli/test_database.py")
@@ -51,7 +51,8 @@ COMBINATIONS = {
         (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py", "tests/worker"),
     ),
 }
-TOOLS = ("pytest", "hypothesis", "aiosqlite", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psycopg2-binary")
+TOOLS = ("pytest", "pytest-timeout", "psutil", "hypothesis")
+TOOLS += ("aiosqlite", "asyncpg", "flask", "greenlet", "opentelemetry-sdk", "psycopg2-binary")
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ import pytest
 from recovery import Busy, CommitUnknown, Queue, Unavailable, migrate
 from recovery.testing import sent
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="soaks")
 REQUESTS = 30
 PATIENCE_SECONDS = 600
 FIRM = """

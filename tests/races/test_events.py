@@ -6,7 +6,7 @@ from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.steps import started
 
-ROUNDS = [5, pytest.param(100, marks=pytest.mark.proof)]
+ROUNDS = [5, pytest.param(100, marks=pytest.mark.release(part="soaks"))]
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def waits(payload, task):
     return task.wait_for(payload.get("name", "paid"), sender="shop", expires_in=60)
 
 
-def test_18_2_a_retry_sees_the_event_that_it_has_waited_for(queue, other, race):
+def test_18_2_and_18_6_a_retry_sees_the_event_that_it_has_waited_for(queue, other, race):
     task_id = started(queue, waits)
     queue.cancel(task_id)
     _, retry = race(lambda methods: methods.emit("paid", to="request"), lambda: other.retry(task_id))

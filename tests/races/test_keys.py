@@ -48,7 +48,7 @@ def test_12_3_the_key_passes_over_a_task_that_is_being_cancelled(queue, other, r
     assert states(queue) == ["done", "cancelled", "pending"]
 
 
-@pytest.mark.parametrize("rounds", [10, pytest.param(100, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("rounds", [10, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_12_2_send_against_the_end_of_the_holder(queue, other, rival, holder, rounds):
     """Whichever comes first, the new task gets the key."""
     for number in range(rounds):
@@ -117,7 +117,7 @@ def test_12_7_two_holders_send_to_each_others_key(queue, open_queue, engine, riv
     assert states(queue) == ["done"] * 30 + ["pending"] * 2
 
 
-@pytest.mark.parametrize("rounds", [5, pytest.param(100, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("rounds", [5, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_12_11_a_task_is_claimed_or_replaced_and_never_both(open_queue, other, rival, clock, rounds):
     queue = open_queue(principal="agent-a")
 

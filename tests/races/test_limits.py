@@ -7,7 +7,7 @@ import pytest
 from recovery import Busy, Message
 from tests.plugins.queues import LEASE_SECONDS
 
-ROUNDS = [5, pytest.param(100, marks=pytest.mark.proof)]
+ROUNDS = [5, pytest.param(100, marks=pytest.mark.release(part="soaks"))]
 
 
 @pytest.fixture

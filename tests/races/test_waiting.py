@@ -8,7 +8,7 @@ from recovery import App, Fenced, Message, WrongState
 from recovery.testing import run_claimable
 from tests.plugins.steps import started
 
-in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 
 
 @pytest.fixture

@@ -83,7 +83,6 @@ def test_6_11_nothing_is_sent_that_an_old_service_would_ignore(database_url, tok
                 remote._service.call(*request)
 
 
-@on_sqlite
 def test_6_11_every_route_refuses_an_unknown_field_by_name(api, token):
     """But not inside a claim, and not from a program that was written before."""
     message = {"to": "code", "payload": {}}
@@ -113,7 +112,7 @@ def released(tmp_path):
     command.close()
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_6_11_a_worker_of_2c0ea14_uses_this_service(released, command, token):
     released.url = Api(command).url
     is_old = "import recovery.client; assert recovery.client.__name__ == 'recovery.client'"
@@ -126,7 +125,7 @@ def test_6_11_a_worker_of_2c0ea14_uses_this_service(released, command, token):
         assert queue.task(task_id).result == 42
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_6_11_this_client_uses_a_service_of_2c0ea14(released, command, monkeypatch):
     """Only `recovery work` needs a newer one, and says so before it claims anything."""

@@ -206,7 +206,7 @@ def test_a_token_is_revoked_while_its_worker_works(elsewhere, command):
     check_end_after_revoking(elsewhere, command, elsewhere.working("waits"))
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("lease_seconds", [2])
 def test_the_service_is_away_while_a_program_runs(elsewhere, api):
@@ -226,7 +226,7 @@ def test_the_service_is_away_while_a_program_runs(elsewhere, api):
     assert "attempt 1 of 3" in elsewhere.run("show", "m-1").out
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 @pytest.mark.parametrize("lease_seconds", [2])
 def test_the_service_is_away_while_an_agent_works(elsewhere, api, remote):
@@ -261,7 +261,7 @@ def test_commands_with_a_token(elsewhere, command):
     check_end_after_revoking(elsewhere, command, worker)
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 @on_sqlite
 @pytest.mark.parametrize("lease_seconds", [2])
 def test_the_service_is_killed_ten_times(elsewhere, command, api, agent, monkeypatch):

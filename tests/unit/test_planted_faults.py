@@ -1,4 +1,4 @@
-"""`make proof` plants faults by replacing text. This says within seconds whether a change has moved that text."""
+"""The release check plants faults by replacing text. This says at once whether a change has moved that text."""
 
 from tests.proof.test_faults import ROOT, faults
 

@@ -43,7 +43,7 @@ def test_each_attempt_is_a_span(queue, spans):
     assert first.links == ()
 
 
-def test_an_attempt_links_to_the_span_that_sent_it(open_queue, database_url, clock, spans):
+def test_2_16_an_attempt_links_to_the_span_that_sent_it(open_queue, database_url, clock, spans):
     """Also from asyncio, and for what follows from it. Sent again in another trace, it is a duplicate."""
     queue, tracer = open_queue(principal="shop"), trace.get_tracer("shop")
 

@@ -56,7 +56,7 @@ def test_9_1_many_processes_at_once(engine, empty_url, migrated_catalog):
     assert catalog(engine) == migrated_catalog
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_9_1_killed_at_any_statement(engine, empty_url, migrated_catalog):
     """A process that is killed leaves nothing behind, and the next one succeeds."""
     empty = catalog(engine)

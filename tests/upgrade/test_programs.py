@@ -146,7 +146,7 @@ def test_a_handler_that_is_a_class_and_takes_only_the_claim(queue):
     assert current_handler(handler) is handler
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "expected"),
     [("905cba8", r"duplicate=True.*\[\('match', 12\)\]"), ("2c0ea14", r"^5$.*done 5.*state='sent'")],

@@ -140,7 +140,7 @@ def test_9_1_the_retention_begins_at_the_upgrade(empty_url):
 
 
 @each_release
-@pytest.mark.parametrize("way", ["sql", pytest.param("alembic", marks=pytest.mark.proof)])
+@pytest.mark.parametrize("way", ["sql", pytest.param("alembic", marks=pytest.mark.slow)])
 def test_9_1_other_ways_to_upgrade(empty_url, database_url, release, way):
     """Printed statements, and Alembic's own command, have the same effect."""
     told = samples.load(release, empty_url)
@@ -204,7 +204,7 @@ def contents(url):
     return catalog_of(url), {name: {tuple(row) for row in rows[name] if "upgrade" not in row} for name in names}
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_9_1_killed_at_ten_random_moments(backend, new_database):
     """The database is the old one or the new one, row by row, and the next upgrade succeeds."""
     original = new_database()

@@ -73,7 +73,7 @@ def test_9_1_doctor_says_how_to_repair_tables_that_are_split(empty_url):
         assert queue.doctor() == []
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_9_1_an_autovacuum_gives_way(private_postgres):
     """The application's revision has written before. A slow vacuum of a small table stands for that of a large one."""
     url = private_postgres.create_database(None)

@@ -15,7 +15,7 @@ from tests.plugins.service import Api
 from tests.plugins.sites import SECRET, Site
 from tests.plugins.steps import Bank, app_of, attention, payroll
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 OLD_FIRM = """
 import recovery
 assert not hasattr(recovery.Queue, "resolve")

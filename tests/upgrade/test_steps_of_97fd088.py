@@ -10,7 +10,7 @@ from tests.plugins.commands import ROOT, Command, on_sqlite
 from tests.plugins.service import Api
 from tests.plugins.steps import attention
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 FIRM = """
 from sqlalchemy.orm import DeclarativeBase, Mapped, make_transient_to_detached, mapped_column
 class Base(DeclarativeBase):

@@ -105,7 +105,7 @@ def repeat(url, transactions, has_begun, stop):
                 return
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 def test_9_1_twenty_upgrades_under_traffic(new_database, pool):
     """Senders, workers and a dispatcher never pause. Half of the upgrades begin at the oldest revision."""
     revisions = re.findall(r"^-- Running upgrade (\d+) ->", migration_sql("postgresql://"), re.MULTILINE)

@@ -10,7 +10,7 @@ from tests.http.test_webhooks_in import PULL, github, post, standard, stripe
 from tests.plugins.service import Api, ApiInThread
 from tests.upgrade.test_steps_of_97fd088 import released  # noqa: F401 - a fixture
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 
 
 def test_14_21_it_stores_nothing_for_a_webhook_that_it_would_misread(released):  # noqa: F811

@@ -93,7 +93,6 @@ def test_4_19_options_and_duplicates(queue, engine, app, clock):
         first.delay(1)
 
 
-@only_sqlite
 def test_4_20_arguments_arrive_equal(queue, app):
     calls = []
 

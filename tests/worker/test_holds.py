@@ -82,7 +82,6 @@ def test_4_15_a_worker_makes_room_only_while_the_task_needs_it(queue, lose_a_cla
         wait_for(lambda: says(queue, "is stopping"))
 
 
-@only_sqlite
 def test_4_24_a_task_that_runs_alone(queue, lose_a_claim, app):
     lose_a_claim("video")
     worker = Worker(queue, app)

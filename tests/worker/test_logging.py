@@ -52,7 +52,6 @@ def test_4_29_the_claim_is_known_in_helpers_and_contexts(open_queue, way):
     assert [claim and claim.task_id for claim in claims] == [task_id, task_id, task_id, None]
 
 
-@only_sqlite
 def test_4_29_records_name_their_task(open_queue, way, caplog):
     queue = open_queue(principal="shop")
     caplog.set_level(logging.INFO)

@@ -56,7 +56,7 @@ def test_4_15_one_task_in_200_kills_its_process(command, queue):
     assert (command.folder / "exited").exists()
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_4_15_a_task_that_may_run_once_fails_beside_the_killer(command, queue):
     queue.send("neighbour", {}, max_attempts=1)
     queue.send("default", {"n": 77}, max_attempts=1)
@@ -66,8 +66,6 @@ def test_4_15_a_task_that_may_run_once_fails_beside_the_killer(command, queue):
     ] * 2
 
 
-@pytest.mark.slow
-@on_sqlite
 def test_4_14_a_thread_outlives_its_timeout(command, queue):
     """Its task runs again only when its process is dead, and its neighbour loses no attempt."""
     queue.send("neighbour", {})
@@ -79,7 +77,7 @@ def test_4_14_a_thread_outlives_its_timeout(command, queue):
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_4_24_a_worker_that_is_killed_after_its_grace_is_not_listed(command, queue):
     """Its handler's thread goes on, so it cannot sign off by itself. The App comes from a factory."""
     (command.folder / "factory.py").write_text(
@@ -99,14 +97,14 @@ def test_4_24_a_worker_that_is_killed_after_its_grace_is_not_listed(command, que
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_second_handler_is_refused(command):
     ran = command.run("work", "--handler", "work_of:ok", "--handler", "work_of:raises", "--drain")
     assert (ran.code, "recovery.App" in ran.err) == (2, True)
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_4_8_a_closed_terminal_costs_no_attempt(command, queue):
     queue.send("default", {})
     inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)
@@ -118,7 +116,7 @@ def test_4_8_a_closed_terminal_costs_no_attempt(command, queue):
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_changed_code(command, queue):
     """With --reload the new code runs, also after a syntax error. Without it, a failure says why it did not."""
     code = command.folder / "edited.py"
@@ -138,7 +136,7 @@ def test_changed_code(command, queue):
 
 
 @on_sqlite
-@pytest.mark.proof
+@pytest.mark.slow
 def test_metrics_wait_for_their_port(command, queue):
     """The worker works meanwhile, and counts its attempts."""
     with socket.create_server(("127.0.0.1", 0)) as taken:

@@ -48,7 +48,6 @@ def queue(command):
         yield queue
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [("--queue", "default"), ("--slots", 3)])
 def test_4_30_a_process_is_replaced_after_its_tasks(command, queue, options):
     names = ["default"] * 7 if "--queue" in options else ["default", "mail"] * 3 + ["mail"]
@@ -91,7 +90,7 @@ def test_4_14_a_task_that_fails_for_its_neighbour_names_it(command, queue):
     assert "because a task of 'hang' did not end" in str(queue.explain(task_id))
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_4_30_the_health_check_fails_while_the_worker_is_frozen(command, queue):
     def status():

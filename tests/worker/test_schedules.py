@@ -38,7 +38,7 @@ def test_a_worker_fires_while_its_only_slot_is_busy(open_queue, monkeypatch):
     assert queue.task(task_id).state == "done"
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 def test_the_service_alone_fires_at_the_next_real_minute(command, open_queue):
     Api(command)
     queue = open_queue(principal="me", clock=None)
@@ -63,7 +63,7 @@ class SharedClock(ManualClock):
         time.sleep(0.02)  # An idle worker would otherwise spin.
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="soaks")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize(("day", "daily"), [("2026-03-29", "01:00"), ("2026-10-25", "00:30")])
 def test_each_time_gives_one_task_under_kills_while_the_clocks_change(database_url, open_queue, day, daily):

@@ -11,8 +11,9 @@ from recovery import InvalidEnvelope, Message, handlers
 from recovery.handlers import Finish
 from recovery.testing import run_claimable
 from recovery.worker import Worker
-from tests.plugins.commands import PATIENCE_SECONDS, wait_for
+from tests.plugins.commands import PATIENCE_SECONDS, SHORT_LEASE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.plugins.databases import only_sqlite
 from tests.plugins.queues import AUTH, LEASE_SECONDS, envelope
 
 
@@ -235,7 +236,7 @@ def test_4_13_timeouts(queue, clock, kind):
 @pytest.mark.parametrize("jump_seconds", [-3_600, 3_600])
 def test_4_11_the_clock_is_set(open_queue, monkeypatch, jump_seconds):
     """Renewals go on, and no timeout fires."""
-    queue, real_time = open_queue(clock=None, lease_seconds=0.9), time.time
+    queue, real_time = open_queue(clock=None, lease_seconds=SHORT_LEASE_SECONDS), time.time
     fill(queue, 1, deadline=None)
 
     def handler(payload, claim):

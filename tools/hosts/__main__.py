@@ -1,8 +1,8 @@
-"""`make hosts`: the real coding agents as workers, with a scripted model and without a network.
+"""`make hosts`: the real coding agents as workers, with a scripted model on this machine, and their telemetry off.
 
-Each program is installed twice into `.hosts`: a pinned release from PyPI, and the newest one from npm. It gets an empty
-home. Each runs by its own profile and by ACP, for which two need an adapter from npm. The exit code is 1 if a rule was
-broken, or a program could not be installed.
+Each program is downloaded twice into `.hosts`: a pinned release from PyPI, and the newest one from npm. It gets an
+empty home. Each runs by its own profile and by ACP, for which two need an adapter from npm. The exit code is 1 if a
+rule was broken, or a program could not be installed.
 """
 
 from __future__ import annotations
@@ -104,6 +104,10 @@ model_provider = "local"
 approval_policy = "never"
 sandbox_mode = "danger-full-access"
 check_for_update_on_startup = false
+[analytics]
+enabled = false
+[feedback]
+enabled = false
 [model_providers.local]
 name = "local"
 base_url = "{url}/v1"
@@ -120,6 +124,8 @@ CODEX_FAULTS = [
 ]
 GROK = """[cli]
 auto_update = false
+[features]
+telemetry = false
 [models]
 default = "scripted"
 [model.scripted]
@@ -206,6 +212,7 @@ class Trial:
             "CLAUDE_CODE_MAX_RETRIES": "0",
             "GROK_MAX_RETRIES": "0",
             "GROK_DISABLE_AUTOUPDATER": "1",
+            "GROK_FEEDBACK_ENABLED": "0",
         }
         self.recovery("migrate")
         self.queue = Queue.open(f"sqlite:///{home}/.local/share/recovery/recovery.db", principal="me")

@@ -137,7 +137,7 @@ def test_a_ratio_compares_rows_of_the_same_round(monkeypatch, capsys):
     assert (ours.get("ratio"), theirs["ratio"]) == (None, 2)
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_only_a_limit_keeps_pgqueuer_to_ten_jobs(capsys):
     """The labels say which rows are limited, and the handlers' own count agrees."""
     points = measured(capsys, "peers", "--embedded", "--only", "waits,pgqueuer,bullmq", "--tasks", "200")
@@ -156,7 +156,7 @@ def test_the_earlier_release_is_what_runs(tmp_path, capsys):
     assert "could not be measured: this is the earlier one" in capsys.readouterr().err
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_the_real_worker_is_measured(empty_url, tmp_path):
     """Every scenario that runs the command has its rows, and sees the worker's connections."""
     rows = {
@@ -176,7 +176,7 @@ def test_the_real_worker_is_measured(empty_url, tmp_path):
     assert all(1 <= point["connections"] <= 5 for point in points["footprint"])
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_the_options_of_905cba8(capsys):
     """They shape the contention benchmark, and an old scenario runs its successors."""
     options = "--processes 1 --threads 2 --batch 1,3 --seconds 0.1 --payload-bytes 500 --cycles 5 --seed 1"
@@ -192,7 +192,7 @@ def measured(capsys, *arguments):
     return [json.loads(text) for text in capsys.readouterr().out.splitlines()]
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_contention_reports_what_the_server_has_seen(backend, empty_url, capsys):
     """Loops and real workers compete. Only PostgreSQL has round trips, lock waits and dead rows."""
     points = measured(capsys, "contention", "--url", empty_url, *SMALL, "--batch", "1", "--slots", "5")
@@ -205,7 +205,7 @@ def test_contention_reports_what_the_server_has_seen(backend, empty_url, capsys)
         assert points[0]["round_trips_per_task"] > max(1, points[1]["round_trips_per_task"])
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 @pytest.mark.parametrize("shape", ["queues", "delayed", "snapshot", "outage", "network", "limited"])
 def test_each_shape_is_compared_with_its_baseline(shape, backend, empty_url, capsys):
     """A snapshot really keeps the dead rows of the tasks that have passed."""
@@ -221,7 +221,7 @@ def test_each_shape_is_compared_with_its_baseline(shape, backend, empty_url, cap
         assert points[-1]["dead_rows"] >= 2 * 600
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_every_strategy_claims_each_task_once(backend, empty_url, capsys):
     """The scenario would fail otherwise. It takes the flags of 905cba8."""
     flags = "--processes 2 --threads 2 --cycles 80 --seed 1 --payload-bytes 10"
@@ -240,7 +240,7 @@ def test_round_trips_are_counted_for_each_call(backend, empty_url, capsys):
     assert [counts[call] for call in ("send", "claim", "finish", "empty claim of 30 queues")] == [2, 2, 2, 2]
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_purge_deletes_the_tasks_that_were_aged(empty_url, capsys):
     """The scenario would fail otherwise."""
     (point,) = measured(capsys, "purge", "--url", empty_url, "--tasks", "5")
@@ -258,7 +258,7 @@ def test_an_unusable_option_is_refused_before_anything_is_measured(option, sente
     assert sentence in line
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_leaves_no_tables_behind(empty_url, number):
     command = [sys.executable, "-m", "recovery", "bench", "steady", "--url", empty_url, "--minutes=1", "--rate=10"]
@@ -311,7 +311,7 @@ def test_a_long_run_is_level_only_if_nothing_grows(rows, wait_ms, expected):
     assert tuple(verdict(points, rate=100).values()) == expected
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_a_long_run_reports_each_of_its_parts(empty_url, tmp_path):
     """The last part has the verdict."""
     assert main(["steady", "--url", empty_url, "--minutes", "0.1", "--rate", "50", "--out", str(tmp_path / "out")]) == 0
@@ -321,7 +321,7 @@ def test_a_long_run_reports_each_of_its_parts(empty_url, tmp_path):
     assert points[-1]["rows_level"] == points[-1]["wait_level"] == "too short to tell"
 
 
-@pytest.mark.proof
+@pytest.mark.release(part="benchmarks")
 def test_the_cost_of_a_task_gives_the_estimate(capsys):
     """It follows the formula of the docs."""
     for point in measured(capsys, "cost", "--embedded", "--tasks", "40"):

@@ -34,10 +34,12 @@ def recovery(tmp_path, tmp_path_factory):
     "arguments",
     [
         ("bench", "contention", *BENCH),
-        pytest.param(("bench", "status", *BENCH), marks=pytest.mark.proof),
-        pytest.param(("bench", "peers", "--only", "one-slot", *BENCH), marks=pytest.mark.proof),
-        pytest.param(("demo",), marks=pytest.mark.proof),
-        pytest.param(("torture", "--minutes", "0.1"), marks=[pytest.mark.proof, pytest.mark.torture]),
+        pytest.param(("bench", "status", *BENCH), marks=pytest.mark.release(part="benchmarks")),
+        pytest.param(("bench", "peers", "--only", "one-slot", *BENCH), marks=pytest.mark.release(part="benchmarks")),
+        ("demo",),
+        pytest.param(
+            ("torture", "--minutes", "0.1"), marks=[pytest.mark.release(part="tortures"), pytest.mark.torture]
+        ),
     ],
     ids=lambda arguments: " ".join(arguments[:2]),
 )
@@ -45,7 +47,7 @@ def test_children_import_nothing_from_the_current_folder(recovery, arguments):
     assert recovery(*arguments)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_steps_of_a_program_import_nothing_from_its_folder(recovery):
     """Neither does its supervisor, or the whole command that the program finds in its PATH."""
     url = ("--url", "sqlite:///queue.db")

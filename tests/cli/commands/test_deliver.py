@@ -35,8 +35,7 @@ def test_what_the_receiver_answers(command, receiver_url):
     assert see == f"         See: recovery show {second[:12]}"
 
 
-@pytest.mark.slow
-def test_several_receivers(command, receiver_url, new_migrated):
+def test_7_11_several_receivers(command, receiver_url, new_migrated):
     """Each gets the replies to its own name, and a receiver that is away holds up no other."""
     command.send(*[line(name, deadline=1, reply_to=None if name == "none" else "agent-a") for name in ("a", "none")])
     command.run("send", "--as", "agent-b", stdin=line("b", deadline=1))

@@ -31,7 +31,7 @@ def test_the_demo_without_a_database(command, tmp_path):
     assert list(temporary.iterdir()) == []
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @only_postgresql
 def test_the_demo_as_a_role_that_may_not_create_tables(command, engine):
     """It runs in prepared tables, again and again."""

@@ -10,7 +10,7 @@ import pytest
 
 from recovery import Misconfigured, Queue, handlers, migrate
 from recovery.worker import Worker
-from tests.plugins.commands import line, on_sqlite, wait_for
+from tests.plugins.commands import SHORT_LEASE_SECONDS, line, on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
 
@@ -146,13 +146,11 @@ def test_a_task_that_is_cancelled_meanwhile(command):
     assert stored(command, task).state == "cancelled"
 
 
-@pytest.mark.slow
-@on_sqlite
 @pytest.mark.parametrize(
     ("number", "function"),
     [(signal.SIGINT, "waits"), (signal.SIGTERM, "waits_in_a_callback"), (signal.SIGTERM, "swallows_the_signal")],
 )
-def test_a_signal_releases_the_task(command, number, function):
+def test_4_8_a_signal_releases_the_task(command, number, function):
     """Another worker can claim it at once, even if the signal came twice, as from a terminal and `make`."""
     command.send(line("a"))
     worker = command.working(function, "--grace", 0.1)
@@ -263,11 +261,12 @@ def run(payload):
 """
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_4_14_a_process_is_replaced_during_an_outage(command):
     """The grace period of a retiring process ends during an outage. The pool still starts its successor."""
     (command.folder / "retiring.py").write_text(RETIRES_IN_AN_OUTAGE)
     command.run("send", "--as", "me", "Go.")
-    worker = command.start("work", "--handler", "retiring:run", "--drain", "--grace", "0", "--lease-seconds", "1")
+    options = ("--drain", "--grace", 0, "--lease-seconds", SHORT_LEASE_SECONDS)
+    worker = command.start("work", "--handler", "retiring:run", *options)
     ran = command.end(worker)
     assert ran.code == 0, ran

@@ -125,7 +125,7 @@ def test_check_names_a_mistake_and_runs_nothing(command):
     assert (ran.code, "cron has" in ran.err) == (2, True)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_what_cannot_start_starts_and_stores_nothing(command):
     command.send(commands.line("m-1"))
     (command.folder / "crashes.py").write_text("import os; os._exit(0)")
@@ -211,7 +211,7 @@ def test_a_team_says_who_speaks_restarts_members_and_dies_as_one(command):
     wait_for(lambda: not living(str(file)))
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @pytest.mark.parametrize("grace", [0, 600])
 def test_ctrl_c_gives_tasks_back_and_the_next_start_goes_on(command, grace):
     """With a long grace, it takes a second Ctrl-C."""
@@ -230,7 +230,7 @@ def test_ctrl_c_gives_tasks_back_and_the_next_start_goes_on(command, grace):
         assert (ran.code, queue.task(task_id).state, "recovery schedule remove a" in ran.err) == (0, "done", True)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_the_demo_asks_one_question_and_cleans_up(command):
     demo = command.start("demo", "--team")
     url = line_with(demo.stdout, "recovery questions").split()[-1]
@@ -246,7 +246,7 @@ def test_the_demo_asks_one_question_and_cleans_up(command):
     assert not Path(url.removeprefix("sqlite:///")).parent.exists()
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_a_member_with_a_token_works_through_the_teams_service(command):
     port, (task_id,) = free_port(), command.send(commands.line("m-1"))
     with Queue.open(command.url) as queue:

@@ -24,7 +24,7 @@ def test_a_handler_that_cannot_be_loaded(command):
         assert queue.wait(task_id, 60).result == 5
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 def test_options_that_can_never_work_end_it(command):
     ran = command.run("up", "--port", free_port(), "--queue", "code")
     assert (ran.code, "--handler" in ran.err, "Traceback" in ran.err) == (2, True, False)

@@ -461,7 +461,7 @@ def test_7_13_refused_arguments(receiver, unchanged):
 
 
 @also_async
-def test_7_5_wait(queue, claimed, unchanged):
+def test_7_5_and_7_6_wait(queue, claimed, unchanged):
     """It returns a task that has ended, and changes nothing. It raises when the time is up, or for an unknown id."""
     claim = claimed()
     with unchanged():

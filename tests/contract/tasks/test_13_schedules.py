@@ -137,7 +137,7 @@ def test_13_3_a_time_gives_one_task_with_the_options_of_the_message(mine, queue,
     assert (schedule.last_at, schedule.next_at) == (START + HOUR, START + HOUR + DAY)
 
 
-@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_13_3_of_many_who_add_and_fire_at_once_one_sends(mine, clock, rounds):
     with ThreadPoolExecutor(4) as pool:
         for _ in range(rounds):
@@ -148,7 +148,6 @@ def test_13_3_of_many_who_add_and_fire_at_once_one_sends(mine, clock, rounds):
             mine.remove_schedule("a")
 
 
-@on_sqlite
 @pytest.mark.parametrize(("day", "time"), [("2026-03-29", "01:00"), ("2026-10-25", "00:30")])
 def test_13_4_half_past_two_comes_once_when_the_clocks_change(mine, clock, after, day, time):
     clock.advance(at(f"{day}T00:00Z") - START)

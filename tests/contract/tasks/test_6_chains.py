@@ -60,7 +60,7 @@ def test_6_2_the_size_of_a_chain(open_queue, claimed):
 
 
 @also_async
-def test_5_3_messages_that_follow(queue, mine, claimed, unchanged):
+def test_5_3_and_6_3_and_6_4_messages_that_follow(queue, mine, claimed, unchanged):
     """They are stored with the result, or not at all, and again they change nothing."""
     claim = claimed(reply_to="agent-b")
     then = [Message("review", {"n": 1}), Message("mail", {"n": 2}, reply_to="me", priority=5)]

@@ -373,7 +373,6 @@ def test_11_28_nothing_of_an_app_runs_before_the_yes(queue, publisher):
     assert (asked, calls) == ({"a": "boss", "b": "chief", "c": "cfo"}, [])
 
 
-@pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
 @pytest.mark.parametrize(
     ("principal", "options", "problem"),
     [

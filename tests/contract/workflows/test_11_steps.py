@@ -36,7 +36,7 @@ def refuse(payload):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_11_1_a_request_splits_joins_and_asks(queue, is_async):
+def test_11_1_and_11_11_a_request_splits_joins_and_asks(queue, is_async):
     """Each effect happens once, although the handler runs four times. Only the request has a reply."""
     firm = Firm(is_async=is_async)
     task_id = queue.send("release", {"name": "2.0"}, max_attempts=1).task_id
@@ -77,7 +77,6 @@ def test_11_2_a_step_that_differs_fails_at_once(queue):
     assert run_request(queue, mended, queue.retry(task.task_id, from_start=True).task_id).result == 0
 
 
-@on_sqlite
 def test_11_3_a_wait_counts_whatever_the_handler_does_next(queue):
     def stubborn(payload, task):
         for name in ("first", "second"):
@@ -293,7 +292,6 @@ def starts_a_thread(payload, task):
     thread.join()
 
 
-@on_sqlite
 @pytest.mark.parametrize("handler", [gathers, forgets_to_await, starts_a_thread])
 def test_11_12_steps_are_taken_one_at_a_time(queue, handler):
     assert "call_all" in run(queue, handler).reason

@@ -215,7 +215,7 @@ def test_18_5_a_token_emits_where_it_may_send(queue, database_url, clock, monkey
         assert go_on(worker, task_id).result == {"cents": 5}
 
 
-@pytest.mark.parametrize("count", [30, pytest.param(1_000, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [30, pytest.param(1_000, marks=pytest.mark.release(part="soaks"))])
 def test_18_3_each_request_ends_once_and_rightly(queue, shop, clock, count):
     """Events come early, in time, twice, at the moment of expiry, or never."""
 

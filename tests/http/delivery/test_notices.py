@@ -306,7 +306,7 @@ def test_14_15_mistakes_in_the_options_start_nothing(command, firm, new_site):
         Dispatcher(firm, WebhookReceiver(site.url, SECRET), questions=True)
 
 
-@pytest.mark.proof
+@pytest.mark.slow
 @on_sqlite
 def test_14_15_a_team_links_to_its_own_page(command, new_site):
     site = new_site().listen()

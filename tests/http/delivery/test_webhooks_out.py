@@ -122,7 +122,6 @@ def test_14_9_unusable_addresses_and_secrets(new_site):
         assert "s3cr" not in str(refusal.value)
 
 
-@on_sqlite
 def test_14_11_each_address_gets_its_own_replies_and_a_slow_one_delays_no_other(command, new_site):
     slow, fast = new_site().listen(), new_site().listen()
     slow.may_answer.clear()

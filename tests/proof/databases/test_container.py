@@ -16,7 +16,7 @@ from testcontainers.community.postgres import PostgresContainer
 from tests.plugins.databases import VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
 
-pytestmark = pytest.mark.proof
+pytestmark = [pytest.mark.release(part="repeats"), pytest.mark.timeout(2400)]
 ROOT = Path(__file__).resolve().parents[3]
 IMAGE = os.environ.get("RECOVERY_POSTGRES_IMAGE", "postgres:17")
 

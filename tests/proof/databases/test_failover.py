@@ -16,13 +16,14 @@ from recovery import CommitUnknown, Queue, ReadOnly, Receiver, Unavailable, migr
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.proof.databases.servers import new_pair, until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.slow
 TORTURE_SECONDS = 30.0
 SEED = 1
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 """The sessions whose COMMIT waits for the standby."""
 
 
+@pytest.mark.release(part="tortures")
 @pytest.mark.torture
 def test_9_3_under_load(tmp_path):
     """Primaries crash during a torture. Its checker compares what was acknowledged with what is stored."""
@@ -40,6 +41,7 @@ def some_messages(primary):
     until(lambda: primary.ask(count) > before + 40)
 
 
+@pytest.mark.release(part="tortures")
 @pytest.mark.torture
 def test_9_3_an_asynchronous_standby_loses_messages(tmp_path):
     """The checker notices what a standby had not received yet when it was promoted."""

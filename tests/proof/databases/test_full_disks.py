@@ -18,7 +18,7 @@ from benchmarks.harness.postgres import give_to_server_user
 from recovery import Queue, Receiver, Unavailable, migrate, open_engine
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 
-pytestmark = [pytest.mark.proof, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 ROOM_BYTES = 512 * 1024
 MESSAGE_BYTES = 8_000
 

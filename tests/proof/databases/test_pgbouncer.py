@@ -26,7 +26,7 @@ from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 
-pytestmark = [pytest.mark.proof, only_postgresql]
+pytestmark = [pytest.mark.slow, only_postgresql]
 SERVER_CONNECTIONS = 2
 CLIENTS = 8
 ROUNDS = 30

@@ -10,7 +10,7 @@ from tests.plugins.databases import only_postgresql
 from tests.proof.databases.test_pgbouncer import SERVER_CONNECTIONS, pooled, socket_folder  # noqa: F401 - fixtures
 from tests.upgrade.test_connections import plain_engine, table_names
 
-pytestmark = [pytest.mark.proof, only_postgresql]
+pytestmark = [pytest.mark.slow, only_postgresql]
 
 
 @pytest.mark.parametrize("driver", [None, "postgresql+psycopg2"])

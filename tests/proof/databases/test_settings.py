@@ -10,7 +10,7 @@ from tests.plugins.databases import VARIABLE, only_postgresql
 from tests.plugins.pg_server import URL_VARIABLE, start_server
 from tests.proof.environments import ROOT, run
 
-pytestmark = [pytest.mark.proof, only_postgresql]
+pytestmark = [pytest.mark.release(part="repeats"), pytest.mark.timeout(1200), only_postgresql]
 SETTINGS = {
     "array_nulls": "off",
     "backslash_quote": "off",

@@ -26,7 +26,7 @@ from tests.plugins.ports import free_port
 from tests.proof.databases.test_pgbouncer import pooled, socket_folder  # noqa: F401 - fixtures
 from tests.proof.environments import ROOT, run
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.release(part="web")
 ORDERS, CLIENTS = 1_000, 12
 WSGI = """
 from store import create_app, db
