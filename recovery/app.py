@@ -8,25 +8,28 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import Any, Concatenate, Final, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 
+import sqlalchemy as sa
+
 from recovery import handlers
+from recovery.app_database import AppDatabase
+from recovery.app_database import SessionFactory as SessionFactory
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.cron import Cron
 from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFunction
 from recovery.model.messages import DEFAULT_QUEUE, SENDER, Duration, ReplyTo
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
-from recovery.model.schedules import FUNCTION_PREFIX, NAME_BYTES_MAX
+from recovery.model.schedules import FUNCTION_PREFIX, NAME_BYTES_MAX, ONCE, check_firing
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
 from recovery.model.workflows.approvals import check_guard
-from recovery.storage.settings import Backoff, checked_backoff
+from recovery.queue import Queue
+from recovery.storage.settings import Backoff, SettingsArguments, checked_backoff
 
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")
 T = TypeVar("T")
 Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
-SessionFactory = Callable[[], Any]
-"""A sessionmaker, async_sessionmaker or scoped_session, or any other function that returns a new session."""
 A = TypeVar("A", bound=Around)
 F = TypeVar("F", bound=Callable[..., Any])
 SLOTS_MAX: Final = 10_000
@@ -63,6 +66,8 @@ class Route:
     approval_valid_seconds: Duration | None = None
     session: SessionFactory | bool = False
     """True stands for the factory of the App."""
+    missed: str = ONCE
+    overlap: bool = False
 
     def __post_init__(self) -> None:
         check_guard(self.approval, self.approval_valid_seconds)
@@ -102,6 +107,8 @@ class TaskOptions(TypedDict, total=False):
     permanent: type[Exception] | tuple[type[Exception], ...]
     cron: str | None
     zone: str
+    missed: str
+    overlap: bool
     approval: str | None
     approval_valid_seconds: Duration | None
 
@@ -119,20 +126,39 @@ class _DecoratorGivingBoth(Protocol):
 
 
 class App:
-    """A registry of handlers and task functions. Run it with `recovery work --app MODULE:NAME` or `Worker(queue, app)`.
+    """An application's task functions and handlers, and its database. Run it with `recovery work --app MODULE:NAME`.
 
-    `session` is the session factory for task functions that declare `session=True`: a `sessionmaker`,
-    `async_sessionmaker` or `scoped_session` bound to the queue's database. You can also assign `app.session` later.
+    - `session`: a `sessionmaker`, `async_sessionmaker` or `scoped_session`. Its database is the App's, and functions
+      with `session=True` get their sessions from it. You can also assign `app.session` later.
+    - `url`: the App's database or service, if it has no sessions. With neither, the default of `Queue.open` applies.
+    - `principal`: the name under which the App's functions are sent.
+
+    It also takes the other settings of `Queue.open`, such as `attempts_max`, which then hold for its senders and its
+    workers. Creating an App connects to nothing.
     """
 
-    def __init__(self, *, session: SessionFactory | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        session: SessionFactory | None = None,
+        url: str | sa.URL | None = None,
+        **settings: Unpack[SettingsArguments],
+    ) -> None:
         self.session = None if session is None else checked_session_factory(session)
+        self.database = AppDatabase(url, dict(settings), lambda: self.session)
         self.routes: dict[str, Route | FunctionRoutes] = {}
         self.contexts: list[Around] = []
         self._context_indexes: dict[str, int] = {}
         self.start_hooks: list[Callable[[], Any]] = []
         self.stop_hooks: list[Callable[[], Any]] = []
         self.failure_hooks: list[Callable[..., Any]] = []
+
+    def get_queue(self) -> Queue:
+        """Return the `Queue` that a `send` from here would use, to wait for a task or cancel it, for example.
+
+        In a handler, that is the worker's, and in a test the test's, so call this where you need it. The App closes it.
+        """
+        return self.database.queue()
 
     def handler(
         self,
@@ -206,6 +232,8 @@ class App:
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
         cron: str | None = None,
         zone: str = "UTC",
+        missed: str = ONCE,
+        overlap: bool = False,
         claim: bool = False,
         steps: bool = False,
         session: SessionFactory | bool = False,
@@ -215,13 +243,14 @@ class App:
     ) -> Any:
         """Register the decorated function, plain or async, as a task function. Raises Misconfigured.
 
-        To have a worker call the function, send its message: `queue.send(export.message(user_id=7))`.
+        To have a worker call the function, send it: `export.send(user_id=7)`.
 
         - `name`: identifies the function in messages. The default is its own name, without the module.
         - `aliases`: former names, so that tasks sent before a rename still run.
         - `max_attempts`, `priority`, `expires_in`, `reply_to`: the defaults for its messages.
         - `permanent`: exception classes that fail the task without further attempts.
         - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
+        - `missed`, `overlap`: as in `Queue.add_schedule`. Without `overlap`, times are skipped while a task is open.
         - `timeout_seconds`, `backoff`, `approval`, `approval_valid_seconds`: as in `handler`.
 
         Three options make the worker pass an argument ahead of those in the message. The claim comes first, and `steps`
@@ -244,24 +273,27 @@ class App:
                 "A function with steps runs many times, so it cannot be one transaction. Remove session=True, and "
                 "move the database work to a task function that it calls: task.call(function.message(...))"
             )
+        if cron is None and (missed != ONCE or overlap):
+            raise Misconfigured("missed and overlap are options of a schedule. Add cron=, or leave them out.")
+        filled_count = bool(claim) + bool(steps or session)
         defaults = _message_defaults(priority, expires_in, reply_to)
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
         options |= {"permanent": permanent if isinstance(permanent, tuple) else (permanent,)}
-        options |= {"takes_claim": claim, "takes_steps": steps}
+        options |= {"takes_claim": claim, "takes_steps": steps, "missed": missed, "overlap": overlap}
         options |= {"session": session if isinstance(session, bool) else checked_session_factory(session)}
         options |= {"approval": approval, "approval_valid_seconds": approval_valid_seconds}
 
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
             shared = self._functions_of(queue)
             task: TaskFunction[..., ..., Any] = TaskFunction(
-                function, shared.queues[0], name, aliases, max_attempts, bool(claim) + bool(steps or session), defaults
+                function, shared.queues[0], name, aliases, max_attempts, filled_count, defaults, self.database
             )
             names = (task.name, *task.aliases)
             if taken := [name for name in names if name in shared.routes]:
                 raise Misconfigured(
                     f"The queue {task.queue!r} already has a function {taken[0]!r}. Give one of them another name=."
                 )
-            times = None if cron is None else _checked_cron(task, cron, zone)
+            times = None if cron is None else _checked_cron(task, cron, zone, missed, overlap)
             shared.routes |= dict.fromkeys(names, Route(shared.queues, function, function=task, cron=times, **options))
             return task
 
@@ -387,7 +419,9 @@ def _message_defaults(priority: int, expires_in: Duration | None, reply_to: Repl
     return defaults
 
 
-def _checked_cron(function: TaskFunction[..., ..., Any], expression: str, zone: str) -> Cron:
+def _checked_cron(
+    function: TaskFunction[..., ..., Any], expression: str, zone: str, missed: str, overlap: bool
+) -> Cron:
     if len(schedule_name(function.queue, function.name).encode()) > NAME_BYTES_MAX:
         bytes_max = NAME_BYTES_MAX - len(schedule_name("", ""))
         raise Misconfigured(
@@ -395,6 +429,7 @@ def _checked_cron(function: TaskFunction[..., ..., Any], expression: str, zone: 
         )
     try:
         function.message()
+        check_firing(missed, overlap)
         return Cron(expression, zone)
     except InvalidEnvelope as error:
         raise Misconfigured(f"{function.name} cannot have this schedule: {error}") from error

@@ -31,7 +31,7 @@ services:
 
   worker:
     <<: *recovery
-    command: recovery work --as firm --app orders:app
+    command: recovery work --app orders:app
     restart: unless-stopped
     deploy:
       replicas: 2

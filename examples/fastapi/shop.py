@@ -11,7 +11,7 @@ import recovery
 URL = os.environ.get("SHOP_DATABASE", "sqlite+aiosqlite:///shop.db")
 engine = create_async_engine(URL)
 Session = async_sessionmaker(engine)
-queue = recovery.AsyncQueue.open(URL, principal="shop")  # connects at its first call
+app = recovery.App(session=Session, principal="shop")
 
 
 class Base(DeclarativeBase):
@@ -34,31 +34,22 @@ class Purchase(BaseModel):
     quantity: int
 
 
-class Mail(BaseModel):
-    to: str
-    text: str
+@app.task(queue="stock", session=True, reply_to=None)
+async def take_from_stock(session, purchase: Purchase) -> None:
+    session.add(StockChange(quantity=-purchase.quantity))
+    await send_mail.send_async(purchase.email, f"Your {purchase.quantity} items are on their way.")  # in this session
 
 
-app = recovery.App()
+@app.task(queue="mail", timeout_seconds=30, reply_to=None)
+async def send_mail(to: str, text: str) -> None:
+    print(f"To {to}: {text}")  # call your mail provider here
 
 
-@app.handler("stock")
-async def take_from_stock(purchase: Purchase, claim: recovery.Claim) -> None:
-    mail = Mail(to=purchase.email, text=f"Your {purchase.quantity} items are on their way.")
-    async with Session.begin() as session:
-        session.add(StockChange(quantity=-purchase.quantity))
-        await session.flush()
-        await queue.on(session).finish(claim, None, then=[recovery.Message("mail", mail)])
-
-
-@app.handler("mail", slots=50, timeout_seconds=30)
-async def send_mail(mail: Mail) -> None:
-    print(f"To {mail.to}: {mail.text}")  # call your mail provider here
+app.queue("mail", slots=50)
 
 
 @app.on_stop
 async def disconnect() -> None:
-    await queue.close()
     await engine.dispose()
 
 
@@ -77,5 +68,5 @@ api = FastAPI(lifespan=lifespan)
 async def place_order(purchase: Purchase) -> dict[str, str]:
     async with Session.begin() as session:
         session.add(Order(email=purchase.email, quantity=purchase.quantity))
-        ack = await queue.on(session).send("stock", purchase, reply_to=None)
+        ack = await take_from_stock.on(session).send(purchase)
     return {"task": ack.task_id}

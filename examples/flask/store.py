@@ -6,7 +6,7 @@ from flask_sqlalchemy import SQLAlchemy
 import recovery
 
 db = SQLAlchemy()
-jobs = recovery.App(session=db.session)
+jobs = recovery.App(session=db.session, principal="store")
 
 
 class Order(db.Model):
@@ -14,7 +14,7 @@ class Order(db.Model):
     points = db.Column(db.Integer, default=0)
 
 
-@jobs.task(session=True)
+@jobs.task(session=True, reply_to=None)
 def reward(session, order_id: int) -> None:
     session.get_one(Order, order_id).points += 10  # The worker commits this with the end of the task.
 
@@ -27,13 +27,12 @@ def create_app() -> Flask:
     app.config.from_prefixed_env()
     db.init_app(app)
     app.cli.command("create-tables")(db.create_all)
-    queue = app.extensions["queue"] = recovery.Queue.open(url, principal="store", lazy=True)
 
     @app.post("/orders")
     def place_order():
         db.session.add(order := Order())
         db.session.flush()  # Gives the order its id.
-        queue.on(db.session).send(reward.message(order.id), reply_to=None)
+        reward.on(db.session).send(order.id)
         db.session.commit()
         return {"order": order.id}
 

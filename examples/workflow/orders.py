@@ -1,6 +1,6 @@
 from recovery import App, CallFailed
 
-app = App()
+app = App(principal="firm")
 
 
 @app.handler("orders")

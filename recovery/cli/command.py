@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -91,6 +92,8 @@ class Options(ABC):
     url: str
     table_prefix: str
     schema: str | None
+    is_url_named = True
+    """False if neither --url nor RECOVERY_URL was given."""
 
     @abstractmethod
     def run(self) -> int:
@@ -116,6 +119,8 @@ class OptionsCommand(Command):
 
     def invoke(self, ctx: Any) -> Any:
         options: Options = super().invoke(ctx)
+        if ctx.get_parameter_source("url").name == "DEFAULT" and not os.environ.get("RECOVERY_URL", "").strip():
+            object.__setattr__(options, "is_url_named", False)
         try:
             with options.applied():
                 if not ctx.params.get("check"):

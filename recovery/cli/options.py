@@ -16,14 +16,14 @@ import typer
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.cli.output.terminal import print_error
+from recovery.model.durations import parse_span
 from recovery.model.encoding.canonical import REPLY_PREFIX, reply_id
-from recovery.model.fields import parse_span
 from recovery.model.labels import logged_name
 from recovery.model.options import OPTIONS
 from recovery.model.suggestions import in_quotes, suggested
 from recovery.operations.listing import ID_CHARACTERS_MIN
 from recovery.storage.schema import tables
-from recovery.storage.settings import SCHEMA_VARIABLE, default_url, is_service, url_or_default
+from recovery.storage.settings import HIDDEN, SCHEMA_VARIABLE, default_url, is_service, url_or_default
 from recovery.storage.urls import read_url, without_secrets
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
@@ -35,14 +35,19 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database of a command without --url. Say so if the current folder has another one."""
     url = url_or_default(None)
-    is_named = os.environ.get("RECOVERY_URL", "").strip()
-    if not is_named and _is_ours() and FILE.resolve() != Path(url.removeprefix("sqlite:///")).resolve():
+    if not os.environ.get("RECOVERY_URL", "").strip():
+        note_local_file()
+    return url
+
+
+def note_local_file() -> None:
+    """Say so if the current folder has a database that the user may have meant instead of the default one."""
+    if _is_ours() and FILE.resolve() != Path(default_url().removeprefix("sqlite:///")).resolve():
         print(
             f"Note: this command uses the database in your data folder, not ./{FILE}.\n"
             f"To use that file, add --url sqlite:///{FILE} or set RECOVERY_URL.",
             file=sys.stderr,
         )
-    return url
 
 
 def _is_ours() -> bool:
@@ -59,14 +64,9 @@ def _is_ours() -> bool:
         return False
 
 
-def _url(text: str, callback: Callable[[str], str]) -> Any:
+def _url(text: str, callback: Callable[[str], str], default: Callable[[], str] = default_url_with_hint) -> Any:
     return typer.Option(
-        "--url",
-        metavar="URL",
-        default_factory=default_url_with_hint,
-        show_default=False,
-        help=text + DEFAULT,
-        callback=callback,
+        "--url", metavar="URL", default_factory=default, show_default=False, help=text, callback=callback
     )
 
 
@@ -82,8 +82,17 @@ def database_only(url: str) -> str:
     return url
 
 
-Url = Annotated[str, _url(f"{DATABASE}.", database_only)]
-UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.", _database_or_service)]
+Url = Annotated[str, _url(f"{DATABASE}.{DEFAULT}", database_only)]
+UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.{DEFAULT}", _database_or_service)]
+WorkerUrl = Annotated[
+    str,
+    _url(
+        f"{DATABASE}, or the service, https://HOST.  [default: RECOVERY_URL, else the database of --app, else "
+        "recovery.db in your data folder]",
+        _database_or_service,
+        lambda: url_or_default(None),
+    ),
+]
 TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="The prefix of the table names.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, for the record.")]
@@ -161,11 +170,13 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
         return kind.open(url, table_prefix=table_prefix, **settings)
     except SchemaMismatch as error:
         options, text = database_options(url, table_prefix), str(error)
-        if options["url"] is None:
-            text = text.replace("Create it with:", "Name another with --url or RECOVERY_URL, or create it with:")
+        if options["url"] is None and HIDDEN in os.environ:  # In a worker, its own URL has become the default.
+            del options["url"]
         if settings.get("schema") is not None:
             options["schema"] = settings["schema"] or None
         command = suggested("migrate", **options)
+        if " --url " not in command:
+            text = text.replace("Create it with:", "Name another with --url or RECOVERY_URL, or create it with:")
         raise SchemaMismatch(re.sub(r"recovery migrate( --\S+ \w+)*", lambda _: command, text)) from error
     except OSError as error:
         raise Misconfigured(f"{shown(url)} cannot be opened: {error.strerror}.") from error
@@ -222,7 +233,7 @@ def age(text: str) -> float:
     """Return the seconds of `30s`, `5m`, `2h`, `1d` or `1w`."""
     seconds = parse_span(text)
     if seconds is None:
-        raise typer.BadParameter("Write a time like 30s, 5m, 2h, 1d or 1w.")
+        raise typer.BadParameter("Write a time like 30s, 5m, 1h30m, 2d or 1w.")
     return seconds
 
 

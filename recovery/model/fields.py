@@ -12,9 +12,8 @@ from functools import partial
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
+from recovery.model.durations import parse_span
 from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_seconds, checked_text, checked_time
-
-UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,12 +73,6 @@ def one_of(choices: Sequence[str]) -> Rule:
         return value
 
     return Rule(check, {"enum": list(choices)})
-
-
-def parse_span(text: str) -> float | None:
-    """Return the seconds of `30s`, `5m`, `2h`, `1d` or `1w`, or None for any other text."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)([smhdw])", text)
-    return None if match is None else float(match[1]) * UNIT_SECONDS[match[2]]
 
 
 def parse_time(text: str, name: str) -> float:

@@ -5,20 +5,29 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property, partial, reduce, update_wrapper
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
 from recovery.model.encoding.comparison import Loss
+from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name
 from recovery.model.encoding.values import plain_argument
-from recovery.model.messages import FUNCTION_KEY, Duration, IfOpen, Message, ReplyTo, function_of
+from recovery.model.messages import FUNCTION_KEY, Ack, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import DURATION_OF, checked_time, is_text_key
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+    from sqlalchemy.orm import Session, scoped_session
+
+    Bind = Connection | Session | scoped_session[Any]
+    AsyncBind = AsyncConnection | AsyncSession | async_scoped_session[Any]
 
 C = ParamSpec("C")
 """The parameters of a plain call."""
@@ -47,9 +56,32 @@ class MessageOptions(TypedDict, total=False):
     title: str
 
 
+class Sender(Protocol):
+    """Sends the messages of an App's functions."""
+
+    def send(self, message: Message, bind: Any = None) -> Any:
+        """Return the `Ack` or, for an async `bind`, a coroutine for it."""
+
+    async def send_async(self, message: Message) -> Ack: ...
+
+
+class UnknownArgumentError(Exception):
+    """An argument has a part that only another version of the function can take. Both texts may be logged."""
+
+    def __init__(self, part: str, remedy: str) -> None:
+        super().__init__(part)
+        self.part, self.remedy = part, remedy
+
+
+DROPPED_FIELD: Final = (
+    "Warning: The argument %s of %s has a field %r that this worker does not know, so the task runs without it. To "
+    'leave such tasks to a newer worker, give the type the pydantic setting extra="forbid".'
+)
+WARNINGS_MAX: Final = 100
+"""For each function. The names of unknown fields come from its senders."""
 MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first attempt."
 _QUEUE_REMEDY: Final = 'A task function has one queue: @app.task(queue="mail").'
-_ARGUMENTS_REMEDY: Final = "The function's arguments go to .message(...)."
+_ARGUMENTS_REMEDY: Final = "The function's arguments go to .send(...) or .message(...)."
 _OPTION_REMEDIES: Final = {
     "countdown": "Use delay=.",
     "eta": "Use run_at=.",
@@ -63,8 +95,7 @@ _OPTION_REMEDIES: Final = {
 }
 """What to do instead, for each option of Celery or `Queue.send` that is refused here."""
 _SEND_REMEDY: Final = (
-    " To send it, write queue.send(function.message(...)) or, in your own transaction, "
-    "queue.on(session).send(function.message(...))."
+    " To send it, write function.send(...) or, in your own transaction, function.on(session).send(...)."
 )
 _DECORATOR_REMEDY: Final = (
     " If the function's decorator supplies an argument, give that parameter a default, or set the __signature__ of the "
@@ -75,7 +106,7 @@ _CODE_ATTRIBUTES: Final = ("__code__", "__defaults__", "__kwdefaults__", "__glob
 
 
 class TaskFunction(Generic[C, P, R]):
-    """A function decorated with `@app.task`. Calling it runs it directly. To run it in a worker, send its `message`."""
+    """A function decorated with `@app.task`. Calling it runs it directly. To run it in a worker, `send` it."""
 
     def __init__(
         self,
@@ -86,6 +117,7 @@ class TaskFunction(Generic[C, P, R]):
         max_attempts: int,
         filled_count: int,
         defaults: MessageOptions | None = None,
+        sender: Sender | None = None,
     ) -> None:
         """Do not create this yourself: use `App.task`.
 
@@ -93,9 +125,9 @@ class TaskFunction(Generic[C, P, R]):
         """
         update_wrapper(self, function, updated=())
         self.function, self.queue, self.max_attempts = function, queue, max_attempts
-        self._filled_count = filled_count
+        self._filled_count, self._sender = filled_count, sender
         self._defaults: dict[str, Any] = {"max_attempts": max_attempts, **(defaults or {})}
-        self._warned: set[tuple[str, Loss]] = set()
+        self._warned: set[tuple[str, Loss | str]] = set()
         own_name = getattr(function, "__name__", "<none>")
         if name is None and own_name.startswith("<"):
             raise Misconfigured('This function has no name of its own. Give it one: app.task(name="export")')
@@ -130,13 +162,35 @@ class TaskFunction(Generic[C, P, R]):
         """
         return self.using().message(*args, **kwargs)
 
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
+        """Ask a worker to call the function: short for `queue.send(function.message(...))` on the App's queue.
+
+        The task is stored in a transaction of its own, and is durable when this returns. Inside a function with
+        `session=True`, it joins that session instead. Raises the errors of `message` and of `Queue.send`.
+        """
+        return self.using().send(*args, **kwargs)
+
+    async def send_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
+        """Do what `send` does, without blocking the event loop."""
+        return await self.using().send_async(*args, **kwargs)
+
+    @overload
+    def on(self, connection: Bind) -> JoinedFunction[P, Ack]: ...
+    @overload
+    def on(self, connection: AsyncBind) -> JoinedFunction[P, Coroutine[Any, Any, Ack]]: ...
+    def on(self, connection: Bind | AsyncBind) -> JoinedFunction[P, Any]:
+        """Send in your own transaction: `export.on(session).send(user_id=7)`. The task is stored when you commit.
+
+        `connection` is a Session or a Connection. With an AsyncSession or an AsyncConnection, await the `send`.
+        """
+        return self.using().on(connection)
+
     def using(self, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
-        """Set options of `Queue.send` for a message: `export.using(delay=60, key="7").message(user_id=7)`.
+        """Set options of `Queue.send` for a message: `export.using(delay=60, key="7").send(user_id=7)`.
 
         Raises InvalidEnvelope for an unknown option.
         """
-        _check_options(options)
-        return MessageMaker(self._payload, self.queue, self._defaults | replacing_alternatives(options))
+        return MessageMaker(self._payload, self.queue, self._defaults, self._sender).using(**options)
 
     if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
 
@@ -225,12 +279,12 @@ class TaskFunction(Generic[C, P, R]):
     def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
         """For the worker: return a key of a payload that is no parameter here, but could be one in other code."""
         for key in payload:
-            if key not in self._signature.parameters and key.isidentifier() and is_text_key(key):
+            if key not in self._signature.parameters and is_field_name(key):
                 return None if self._named(Parameter.VAR_KEYWORD) else key
         return None
 
     def _arguments(self, payload: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-        """For the worker: return the arguments of a payload. Raises MismatchError."""
+        """For the worker: return the arguments of a payload. Raises MismatchError or UnknownArgumentError."""
         values, others = {}, self._named(Parameter.VAR_KEYWORD)
         for key, value in payload.items():
             if key == FUNCTION_KEY:
@@ -238,10 +292,7 @@ class TaskFunction(Generic[C, P, R]):
             name = key if self._is_parameter(key) else others
             if name is None:
                 raise MismatchError("an unknown argument", f"{self.name} has no parameter {key!r}")
-            try:
-                values[key] = self._readers[name].read(value)
-            except MismatchError as mismatch:
-                raise MismatchError(name, mismatch.details) from None
+            values[key] = self._argument(name, value)
         args = []
         is_by_position = self._named(Parameter.VAR_POSITIONAL) in values
         for name, parameter in self._signature.parameters.items():
@@ -257,6 +308,24 @@ class TaskFunction(Generic[C, P, R]):
                 args.append(values.pop(name, parameter.default))
         return args, values
 
+    def _argument(self, name: str, plain: Any) -> Any:
+        try:
+            value = self._readers[name].read(plain)
+        except MismatchError as mismatch:
+            if not mismatch.is_unknown_part:
+                raise MismatchError(name, mismatch.details) from None
+            key = None if mismatch.rule == "enum" else mismatch.location[-1]
+            part = (
+                "enum member for a value" if key is None else f"field {key!r}" if is_field_name(key) else "such field"
+            )
+            remedy = "If it was removed, add it again."
+            raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
+        for dropped in () if value is plain else dropped_fields(plain, value):
+            if (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
+                self._warned.add((name, dropped))
+                logger.warning(DROPPED_FIELD, name, self.name, dropped)
+        return value
+
 
 @dataclass(frozen=True)
 class MessageMaker(Generic[P]):
@@ -265,10 +334,57 @@ class MessageMaker(Generic[P]):
     _payload: Callable[[Sequence[Any], dict[str, Any]], dict[str, Any]] = field(repr=False)
     _queue: str
     _options: Mapping[str, Any]
+    _sender: Sender | None = field(default=None, repr=False, compare=False)
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """See `TaskFunction.message`."""
         return Message(self._queue, self._payload(args, kwargs), **self._options)
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
+        """See `TaskFunction.send`."""
+        ack: Ack = _checked_sender(self._sender).send(self.message(*args, **kwargs))
+        return ack
+
+    async def send_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
+        """See `TaskFunction.send_async`."""
+        return await _checked_sender(self._sender).send_async(self.message(*args, **kwargs))
+
+    @overload
+    def on(self, connection: Bind) -> JoinedFunction[P, Ack]: ...
+    @overload
+    def on(self, connection: AsyncBind) -> JoinedFunction[P, Coroutine[Any, Any, Ack]]: ...
+    def on(self, connection: Bind | AsyncBind) -> JoinedFunction[P, Any]:
+        """See `TaskFunction.on`."""
+        if connection is None:  # It would be taken for a send in a transaction of its own.
+            raise Misconfigured("on() takes a SQLAlchemy Session or Connection, not None.")
+        return JoinedFunction(self, partial(_checked_sender(self._sender).send, bind=connection))
+
+    def using(self, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
+        """See `TaskFunction.using`."""
+        _check_options(options)
+        return replace(self, _options={**self._options, **replacing_alternatives(options)})
+
+
+@dataclass(frozen=True)
+class JoinedFunction(Generic[P, R]):
+    """A task function that is sent in your transaction."""
+
+    _maker: MessageMaker[P]
+    _send: Callable[[Message], R] = field(repr=False)
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Store the task in your transaction, and return its `Ack`. With an async session, await this."""
+        return self._send(self._maker.message(*args, **kwargs))
+
+    def using(self, **options: Unpack[MessageOptions]) -> JoinedFunction[P, R]:
+        """See `TaskFunction.using`."""
+        return JoinedFunction(self._maker.using(**options), self._send)
+
+
+def _checked_sender(sender: Sender | None) -> Sender:
+    if sender is None:
+        raise Misconfigured("This copy of a task function has no App. Write queue.send(function.message(...)).")
+    return sender
 
 
 class _NoReader(Reader):

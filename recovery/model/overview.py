@@ -23,6 +23,7 @@ NOTICES_STALLED: Final = "notices_stalled"
 SCHEDULES_BROKEN: Final = "schedules_broken"
 SCHEDULES_LATE: Final = "schedules_late"
 SCHEDULES_ASKING: Final = "schedules_asking"
+SCHEDULES_SKIPPING: Final = "schedules_skipping"
 SCHEDULE_LEFT_BEHIND: Final = "schedule_left_behind"
 WEBHOOK_REFUSED: Final = "webhook_refused"
 UNSETTLED: Final = "unsettled"
@@ -33,7 +34,7 @@ KINDS: Final = (
     *states.TASK_BAD_ENDS, states.RETRYING, UNSETTLED, STEPS_DIFFER, ONCE_LATE,
     REPLIES_DEAD, REPLIES_RETRYING, REPLIES_STALLED,
     NOTICES_DEAD, NOTICES_RETRYING, NOTICES_STALLED,
-    SCHEDULES_BROKEN, SCHEDULES_LATE, SCHEDULES_ASKING,
+    SCHEDULES_BROKEN, SCHEDULES_LATE, SCHEDULES_ASKING, SCHEDULES_SKIPPING,
     WEBHOOK_REFUSED,
 )  # fmt: skip
 

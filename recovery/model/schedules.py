@@ -79,6 +79,13 @@ class Schedule:
     title: str | None = field(default=None, repr=False)
 
 
+def check_firing(missed: object, overlap: object) -> None:
+    """Check the options that say which times are skipped. Raises InvalidEnvelope."""
+    one_of((ONCE, SKIP)).check(missed, "missed")
+    if type(overlap) is not bool:
+        raise InvalidEnvelope("overlap must be True or False.", field="overlap")
+
+
 def checked_schedule(
     name: str, cron: str, message: Message, zone: str, missed: str, overlap: bool, settings: Limits
 ) -> dict[str, Any]:
@@ -86,8 +93,7 @@ def checked_schedule(
     if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
         sentence = f"name must have at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
         raise InvalidEnvelope(sentence, field="name", limit=NAME_BYTES_MAX)
-    if type(overlap) is not bool:
-        raise InvalidEnvelope("overlap must be True or False.", field="overlap")
+    check_firing(missed, overlap)
     if type(message) is not Message:
         raise InvalidEnvelope("message must be a Message(queue, payload).", field="message")
     for option in ("message_id", "deadline", "run_at", "traceparent"):
@@ -103,7 +109,7 @@ def checked_schedule(
         "name": name,
         "cron": times.expression,
         "zone": zone,
-        "missed": one_of((ONCE, SKIP)).check(missed, "missed"),
+        "missed": missed,
         "overlap": overlap,
         "options": canonical_json(replace(checked, title=None).changed_options()),
         **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", "title")},

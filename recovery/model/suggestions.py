@@ -33,6 +33,11 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
     return " ".join(["recovery", command, *([*flags, "--", *words] if looks_like_option else [*words, *flags])])
 
 
+def suggested_url() -> str | None:
+    """Return the URL that suggested commands have now."""
+    return _database[-1].get("url")
+
+
 def for_this_database(sentence: str) -> str:
     """Add the options of the running command to a suggestion about one task that another process has made."""
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)

@@ -51,6 +51,8 @@ COLLECTS_SECONDS: Final = WEEK_SECONDS
 """For how long after its last delivery a recipient is expected to collect its replies."""
 STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
+SKIPS_MIN: Final = 3
+"""How many times in a row a schedule has to skip for an open task before it needs attention."""
 EXAMPLES_MAX: Final = 10
 REASON_CHARACTERS: Final = 160
 LARGE_TASKS: Final = 50_000
@@ -84,6 +86,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *_refused(WebhookRepository(Unit(connection, settings))),
         *survey.schedules(),
         *survey.asking_schedules(queues),
+        *survey.skipping_schedules(),
     )
     return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
 
@@ -319,6 +322,14 @@ class _Survey(Repository):
             sentence = f"{_schedules(asking)} will skip every run until a question is answered"
             command = suggested("show", task_ids[0][:12])
             yield Concern(kinds.SCHEDULES_ASKING, len(asking), sentence, command, task_ids=task_ids)
+
+    def skipping_schedules(self) -> Iterator[Concern]:
+        """Yield the schedules that keep skipping for any other reason why their last task is still open."""
+        if skipping := [one for one in ScheduleRepository(self.unit).held_up(SKIPS_MIN) if one.question is None]:
+            task_ids = tuple(str(schedule.last_task_id) for schedule in skipping[:EXAMPLES_MAX])
+            sentence = f"{_schedules(skipping)} will skip every run until an earlier task has ended"
+            command = suggested("show", task_ids[0][:12])
+            yield Concern(kinds.SCHEDULES_SKIPPING, len(skipping), sentence, command, task_ids=task_ids)
 
     def is_large(self) -> bool:
         number = self.tables.tasks.c.number

@@ -44,6 +44,26 @@ class OpenArguments(SettingsArguments, total=False):
     lazy: bool
 
 
+async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
+    """Make a call in a thread. If the caller is cancelled, wait for the end of the transaction first."""
+    cancellations: list[BaseException] = []
+    context = contextvars.copy_context()
+    context.run(CANCELLATIONS.set, cancellations)
+    running = threads.submit(context.run, call)
+    answer = asyncio.wrap_future(running)
+    try:
+        return await asyncio.shield(answer)
+    except asyncio.CancelledError as cancellation:
+        cancellations.append(cancellation)
+        answer.add_done_callback(lambda done: done.cancelled() or done.exception())  # Or asyncio would log it.
+        while not (running.cancel() or running.done()):
+            try:
+                await asyncio.wait([answer])
+            except asyncio.CancelledError:
+                continue
+        raise
+
+
 class AsyncDatabase(Awaiting, Generic[D]):
     """Opens at `async with`, at `await`, or at its first call. Takes the same arguments as its synchronous class."""
 
@@ -114,26 +134,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
         return await self._call(call, await self._opened_sync())
 
     async def _call(self, method: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a method in a thread. If the caller is cancelled, wait for the end of the transaction first."""
-        return await self._call_in(self._threads, partial(method, *args, **kwargs))
-
-    async def _call_in(self, threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
-        cancellations: list[BaseException] = []
-        context = contextvars.copy_context()
-        context.run(CANCELLATIONS.set, cancellations)
-        running = threads.submit(context.run, call)
-        answer = asyncio.wrap_future(running)
-        try:
-            return await asyncio.shield(answer)
-        except asyncio.CancelledError as cancellation:
-            cancellations.append(cancellation)
-            answer.add_done_callback(lambda done: done.cancelled() or done.exception())  # Or asyncio would log it.
-            while not (running.cancel() or running.done()):
-                try:
-                    await asyncio.wait([answer])
-                except asyncio.CancelledError:
-                    continue
-            raise
+        return await call_in(self._threads, partial(method, *args, **kwargs))
 
     async def _opened(self) -> Self:
         await self._opened_sync()
@@ -189,7 +190,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
         alarm, ended = AsyncAlarm(), partial(self._sync.runtime.ended_task, task_id, by)
         with ExitStack() as stack:
             for look, pause_seconds in enumerate(pauses(timeout_seconds)):
-                if (task := await self._call_in(self._looking_threads, ended)) is not None:
+                if (task := await call_in(self._looking_threads, ended)) is not None:
                     return task
                 if look == 0 and pause_seconds:
                     stack.enter_context(self._sync.runtime.watch_end(task_id, alarm.wake))

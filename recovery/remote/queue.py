@@ -23,6 +23,7 @@ from recovery.errors import (
     Unavailable,
     WrongState,
 )
+from recovery.model.access.rates import checked_rate
 from recovery.model.encoding import canonical
 from recovery.model.filters import TaskFilter
 from recovery.model.inputs.claims import checked_checkpoint, checked_finish
@@ -352,7 +353,11 @@ class RemoteQueue(HasSession, FormerQuiet):
     def limit(self, queue: str, *, rate: str | None = None, running: int | None = None, fair: bool = False) -> None:
         path = f"/limits/{in_path(checked_limits(queue, rate, running, fair))}"
         self._service.require(QUEUE_LIMITS, "limits")
-        limits = {name: value for name, value in {"rate": rate, "running": running, "fair": fair}.items() if value}
+        limits = {
+            name: value
+            for name, value in {"rate": checked_rate(rate), "running": running, "fair": fair}.items()
+            if value
+        }
         self._service.call("PUT", path, limits, repeatable=True)
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:

@@ -76,6 +76,9 @@ class RemoteRuntime(Runtime):
             body["costs"] = list(map(cost_body, exchange.costs))
         return from_json(Exchanged, self._service.call("POST", "/exchanges", body))
 
+    def maybe_not_running(self, task_ids: Sequence[str]) -> set[str]:
+        return set(task_ids)  # One renewal of them all is the cheapest request that tells.
+
     def check_may_send(self, queues: Sequence[str]) -> None:
         if missing := [name for name in queues if name not in self._service.sends_to]:
             raise Misconfigured(

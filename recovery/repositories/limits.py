@@ -98,7 +98,7 @@ class LimitRepository(Repository):
         self._lock_or_add(queue)
         row, slots, tasks = self.of_queues([queue])[queue], self.tables.slots, self.tables.tasks
         next_at = None if pace is None or row.next_at is None else min(row.next_at, row.now + pace.interval_seconds)
-        self._update(queue, rate=rate, running_max=running, fair=fair, next_at=next_at)
+        self._update(queue, rate=checked_rate(rate), running_max=running, fair=fair, next_at=next_at)
         self.execute(sa.delete(slots).where(slots.c.queue == queue))
         if running is not None:  # Tasks that are running already count too.
             claimed = sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks), tasks.c.queue == queue)

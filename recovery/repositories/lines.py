@@ -19,6 +19,7 @@ from recovery.repositories.keys import Holders, KeyRepository, blocked_tasks, na
 from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.storage.schema import Tables
+from recovery.storage.sessions import finishing
 
 Numbered = tuple[int, NewMessage]
 
@@ -94,7 +95,7 @@ class LineRepository(Repository):
         starts: dict[int, Start] = {}
         cancelled: list[tuple[OpenTask, str]] = []
         for number, message in messages:
-            if (reason := _skip_reason(message, holder, blocked)) is not None:
+            if (reason := _skip_reason(message, holder, blocked, finishing.get(self.connection))) is not None:
                 starts[number] = Start(states.CANCELLED, reason)
                 continue
             replaced = [blocked.pop(task.number) for task in _replaced_by(message, blocked)]
@@ -132,11 +133,14 @@ class LineRepository(Repository):
         ReplyRepository(self.unit).add([(row.number, row.reply_to, canonical_json(why)) for row, why in replaced], now)
 
 
-def _skip_reason(message: NewMessage, holder: OpenTask | None, blocked: dict[int, OpenTask]) -> str | None:
-    """Name the open task that makes a new one needless, if there is one."""
+def _skip_reason(
+    message: NewMessage, holder: OpenTask | None, blocked: dict[int, OpenTask], ending_id: str | None
+) -> str | None:
+    """Name the open task that makes a new one needless, if there is one. A task that ends with this send does not."""
     if message.if_open == UNIQUE:
-        ending = message.parent.number if message.parent and message.message_id.startswith(THEN_PREFIX) else None
-        other = holder if holder is not None and holder.number != ending else next(iter(blocked.values()), None)
+        if message.parent and message.message_id.startswith(THEN_PREFIX):
+            ending_id = message.parent.task_id
+        other = holder if holder is not None and holder.task_id != ending_id else next(iter(blocked.values()), None)
         return None if other is None else states.SKIPPED_FOR_OPEN + other.task_id
     # A retry may have read its input already, so it stands for no newer task, and nor does one before it.
     if message.if_open == SKIP and blocked and not next(reversed(blocked.values())).is_retry:

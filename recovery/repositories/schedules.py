@@ -85,6 +85,17 @@ class ScheduleRepository(Repository):
         rows = self.fetch(ScheduleRow, sa.select(table).order_by(table.c.name))
         return [_schedule(row, self._question(row)) for row in rows]
 
+    def held_up(self, skips_min: int) -> list[Schedule]:
+        """Return the schedules that have skipped at least so many times for their last task, which is still open."""
+        table = self.tables.schedules
+        may_be = sa.select(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
+        held_up = []
+        for row in self.fetch(ScheduleRow, may_be):
+            since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]
+            if not row.overlap and sum(skip.count for skip in since) >= skips_min and self._is_open(row.last_task_id):
+                held_up.append(_schedule(row, self._question(row)))
+        return held_up
+
     def pause(self, name: str, by: str | None, why: str | None) -> bool:
         """Pause a schedule. Return False if there is none."""
         text = "paused" + (f" by {by}" if by else "") + (f": {safe_text(why)}" if why else "")

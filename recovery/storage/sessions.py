@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import sqlalchemy as sa
 
@@ -22,6 +22,8 @@ Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
 
 _written_in: Final[WeakSet[Any]] = WeakSet()
 """The transactions of sessions in which the queue has written."""
+finishing: Final[WeakKeyDictionary[sa.Connection, str]] = WeakKeyDictionary()
+"""For the connection of a function with `session=True`: the id of the task that its transaction will finish."""
 
 
 def has_uncommitted_writes(session: Session) -> bool:

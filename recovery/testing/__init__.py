@@ -12,7 +12,7 @@ from recovery.testing.checker import RULES, Verdict, check
 from recovery.testing.evidence import Evidence, Violation
 from recovery.testing.history import DamagedHistory, History, Operation, in_folder, read_histories
 from recovery.testing.redirecting import redirect, redirect_async
-from recovery.testing.running import run_claimable, run_claimable_async, run_request, sent, temporary_queue
+from recovery.testing.running import make_claim, run_claimable, run_claimable_async, run_request, sent, temporary_queue
 from recovery.testing.tables import Place
 
 __all__ = [
@@ -26,6 +26,7 @@ __all__ = [
     "Violation",
     "check",
     "in_folder",
+    "make_claim",
     "read_histories",
     "redirect",
     "redirect_async",

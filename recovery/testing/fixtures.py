@@ -22,7 +22,7 @@ def recovery_clock() -> ManualClock:
 
 @pytest.fixture
 def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
-    """An empty queue with the principal `test`. During the test, `Queue.open()` uses the same database and clock."""
+    """An empty queue with the principal `test`. `Queue.open()` and the `send` of task functions use it too."""
     with temporary_queue(clock=recovery_clock) as queue:
         url, open_queue = url_of(queue), Queue.open
 

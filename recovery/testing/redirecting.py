@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import sqlalchemy as sa
 
+from recovery.app import App
+from recovery.app_database import sending_to
 from recovery.errors import Misconfigured
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
@@ -33,9 +35,16 @@ R = TypeVar("R")
 
 @contextmanager
 def redirect(
-    queue: Queue | AsyncQueue, bind: sa.Engine | sa.Connection, *, clock: ManualClock | None = None
-) -> Iterator[None]:
-    """Redirect all calls of a queue to a test's engine or connection, creating the tables there if they are missing.
+    queue: Queue | AsyncQueue | App,
+    bind: sa.Engine | sa.Connection,
+    *,
+    clock: ManualClock | None = None,
+    empty: bool = False,
+) -> Iterator[Queue]:
+    """Redirect all calls of a queue or an App to a test's engine or connection, and yield the redirected `Queue`.
+
+    The tables are created there if they are missing. `empty=True` deletes their rows first. Meanwhile, the `send` of
+    every task function goes there too.
 
     If the connection is in a transaction, nothing is committed. While the queue is redirected, it uses a `ManualClock`,
     and `run_claimable` and `run_request` run one handler at a time in the test's own thread.
@@ -45,17 +54,22 @@ def redirect(
         raise Misconfigured("redirect() takes an Engine or a Connection. For asyncio, use redirect_async().")
     with ExitStack() as stack:
         connection = stack.enter_context(bind.connect()) if isinstance(bind, sa.Engine) else bind
-        shared = _SharedConnection(connection, _sync_queue(queue).settings)
+        queue = _queue_to_redirect(queue, bind.engine, stack)
+        shared = _SharedConnection(connection, queue.settings)
         stack.enter_context(shared.beginning_before_writes())
-        shared.prepare()
-        with _standing_in(_sync_queue(queue), shared, clock, shared.run):
-            yield
+        shared.prepare(empty=empty)
+        with _standing_in(queue, shared, clock, shared.run):
+            yield queue
 
 
 @asynccontextmanager
 async def redirect_async(
-    queue: Queue | AsyncQueue, bind: AsyncEngine | AsyncConnection, *, clock: ManualClock | None = None
-) -> AsyncIterator[None]:
+    queue: Queue | AsyncQueue | App,
+    bind: AsyncEngine | AsyncConnection,
+    *,
+    clock: ManualClock | None = None,
+    empty: bool = False,
+) -> AsyncIterator[Queue]:
     """Like `redirect`, for an AsyncEngine or AsyncConnection. Run the tasks with `run_claimable_async`."""
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
@@ -78,12 +92,13 @@ async def redirect_async(
 
     async with AsyncExitStack() as stack:
         connection = await stack.enter_async_context(bind.connect()) if isinstance(bind, AsyncEngine) else bind
-        shared = await connection.run_sync(_SharedConnection, _sync_queue(queue).settings)
+        queue = _queue_to_redirect(queue, bind.sync_engine, stack)
+        shared = await connection.run_sync(_SharedConnection, queue.settings)
         stack.enter_context(shared.beginning_before_writes())
-        await connection.run_sync(lambda _: shared.prepare())
+        await connection.run_sync(lambda _: shared.prepare(empty=empty))
         in_turn = threading.Lock()
-        with _standing_in(_sync_queue(queue), shared, clock, run):
-            yield
+        with _standing_in(queue, shared, clock, run):
+            yield queue
 
 
 def is_redirected(queue: Queue) -> bool:
@@ -91,7 +106,11 @@ def is_redirected(queue: Queue) -> bool:
     return not queue.runtime.is_service and database_runtime(queue).transactions.stand_in is not None
 
 
-def _sync_queue(queue: Queue | AsyncQueue) -> Queue:
+def _queue_to_redirect(queue: Queue | AsyncQueue | App, engine: sa.Engine, stack: ExitStack | AsyncExitStack) -> Queue:
+    if isinstance(queue, App):  # Its own database is not even looked for. This queue never connects.
+        url = "sqlite://" if engine.dialect.name == "sqlite" else engine.url
+        settings: dict[str, Any] = {"principal": "test", **queue.database.settings}
+        return stack.enter_context(Queue.open(url, lazy=True, **settings))
     queue = sync_queue(queue)
     if queue.runtime.is_service:
         raise Misconfigured("A queue that calls a service cannot be redirected. In tests, give it a database URL.")
@@ -109,7 +128,8 @@ def _standing_in(
     queue.settings = runtime.settings = settings
     runtime.watches, transactions.stand_in = Watches(transactions, settings), StandIn(run, shared.engine)
     try:
-        yield
+        with sending_to(queue):
+            yield
     finally:
         queue.settings, runtime.settings, runtime.watches, transactions.stand_in = before
 
@@ -128,13 +148,16 @@ class _SharedConnection:
         """Python's sqlite3 sends no BEGIN before a SAVEPOINT, so that the commit of a session would be a real one."""
         return self._backend.beginning_before_writes(self._connection)
 
-    def prepare(self) -> None:
+    def prepare(self, *, empty: bool) -> None:
         """Create the tables if there are none, and check them."""
         tables = self.settings.tables
         with self._transaction():
             if stored_revision(self._connection, tables) is None:
                 migrate(self._connection, table_prefix=tables.prefix, schema=tables.schema or "")
             check_schema(self._connection, tables)
+            for table in reversed(tables.metadata.sorted_tables) if empty else ():
+                if table is not tables.version:
+                    self._connection.execute(sa.delete(table))
 
     def run(self, work: Work[R], is_write: bool) -> R:
         """See `StandIn`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import signal
 import tempfile
 import time
@@ -10,18 +11,22 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from copy import copy
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
 from recovery.app import App
+from recovery.app_database import sending_to
 from recovery.errors import NotFound
 from recovery.handlers import Handler
 from recovery.model import states
-from recovery.model.messages import Payload, Task
-from recovery.queue import PrincipalMethods, Queue
+from recovery.model.encoding import canonical
+from recovery.model.messages import Claim, Payload, Task
+from recovery.queue import PrincipalMethods, Queue, database_runtime
 from recovery.queue.async_queue import AsyncQueue
 from recovery.queue.methods import Methods
+from recovery.repositories import LimitRepository, Unit
 from recovery.storage.clock import ManualClock
 from recovery.storage.migrate import migrate
 from recovery.testing.redirecting import is_redirected
@@ -34,11 +39,14 @@ LOOK_SECONDS: Final = 0.02
 
 @contextmanager
 def temporary_queue(**settings: Any) -> Iterator[Queue]:
-    """Open a queue on a new SQLite file. By default it has the principal `test` and a `ManualClock`."""
+    """Open a queue on a new SQLite file. By default it has the principal `test` and a `ManualClock`.
+
+    While it is open, the `send` of every task function goes to this queue.
+    """
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "recovery.db").write_bytes(_empty_database())
         settings = {"principal": "test", "clock": ManualClock(round(time.time())), **settings}
-        with Queue.open(f"sqlite:///{folder}/recovery.db", **settings) as queue:
+        with Queue.open(f"sqlite:///{folder}/recovery.db", **settings) as queue, sending_to(queue):
             yield queue
 
 
@@ -90,8 +98,8 @@ def run_request(
     - `events` maps event names to payloads. Each event is emitted when a task waits for it, from the sender that the
       task expects.
 
-    A `ManualClock` is advanced past sleeps, delays and backoffs. If you pass `events`, even an empty one, the clock is
-    also advanced until a wait for any other event expires.
+    A `ManualClock` is advanced past sleeps, delays, backoffs and rate limits. If you pass `events`, even an empty one,
+    the clock is also advanced until a wait for any other event expires.
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
@@ -128,6 +136,16 @@ def sent(queue: Methods, to: str | None = None) -> list[Task]:
     while page := queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):
         tasks += page
     return tasks
+
+
+def make_claim(**fields: Any) -> Claim:
+    """Return a claim with which a test can call a function with `claim=True` directly: `export(make_claim(), 7)`.
+
+    It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. No database knows it.
+    """
+    sender, message_id, now = fields.get("sender", "test"), fields.get("message_id", secrets.token_hex(12)), time.time()
+    claim = Claim(canonical.task_id(sender, message_id), "test", 1, 1, {}, now + 60, now + 3_600, sender, message_id)
+    return replace(claim, **{"max_attempts": 3, **fields})
 
 
 class _SameThread(Executor):
@@ -192,14 +210,24 @@ class _RequestState(_ImpatientState):
         if self._clock is None:
             return False
         pending = [task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues]
-        if self.looks_left and any(task.available_at <= self._clock.now for task in pending):
+        claimable = {task.queue for task in pending if task.available_at <= self._clock.now}
+        limited = self._seconds_until_starts(claimable) if claimable and not self.queue.runtime.is_service else {}
+        if self.looks_left and claimable - limited.keys():
             self.looks_left -= 1
             time.sleep(LOOK_SECONDS)
             return True
         waits = [task.available_at - self._clock.now for task in pending if task.available_at > self._clock.now]
         waits += [task.deadline - self._clock.now for task in self._open_waits() if task.deadline > self._clock.now]
+        waits += limited.values()
         self._clock.advance(min(waits, default=0.0))
         return bool(waits)
+
+    def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
+        """Say how long a rate or a hold keeps the tasks of each queue waiting, if it does."""
+        rows = database_runtime(self.queue).read(
+            lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
+        )
+        return {name: row.outlook()[1] or 0.0 for name, row in rows.items() if row.free_slots() and not row.starts()}
 
 
 class _ImpatientWorker(Worker):

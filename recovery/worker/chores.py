@@ -30,6 +30,7 @@ class Chores:
         self._queue, self._clock = queue, queue.settings.clock
         self._declared = DeclaredSchedules(queue, functions)
         self._fire_at = math.inf if queue.runtime.is_service else -math.inf
+        self.sweep_at = self._now() + SWEEP_SECONDS
 
     def fire_if_due(self) -> None:
         """Fire the schedules, unless that was done in this minute."""
@@ -64,20 +65,21 @@ class Chores:
 
     @untraced()
     def _repeat(self, has_ended: threading.Event) -> None:
-        sweep_at = self._now() + SWEEP_SECONDS
-        while not has_ended.wait(min(self._fire_at, sweep_at) - self._now() + MARGIN_SECONDS):
+        self._sweep_if_due()  # The process that this one has replaced may not have lived until then.
+        while not has_ended.wait(min(self._fire_at, self.sweep_at) - self._now() + MARGIN_SECONDS):
             self.fire_if_due()
-            if self._now() >= sweep_at:
-                self._sweep()
-                sweep_at = self._now() + SWEEP_SECONDS
+            self._sweep_if_due()
 
-    def _sweep(self) -> None:
+    def _sweep_if_due(self) -> None:
+        if self._now() < self.sweep_at:
+            return
         try:
             self._queue.runtime.sweep()
         except NO_ANSWER:
             pass
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
+        self.sweep_at = self._now() + SWEEP_SECONDS
 
     def _now(self) -> float:
         return time.monotonic() if self._clock is None else self._clock.now

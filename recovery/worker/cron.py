@@ -9,7 +9,7 @@ from typing import Final
 
 from recovery.app import FunctionRoutes, schedule_name
 from recovery.errors import Busy, InvalidEnvelope, Misconfigured, RecoveryError
-from recovery.model.schedules import ONCE, checked_schedule
+from recovery.model.schedules import checked_schedule
 from recovery.model.suggestions import suggested
 from recovery.operations.firing import ROW_LOCK_SECONDS
 from recovery.queue import Queue
@@ -34,7 +34,7 @@ class DeclaredSchedules:
         self._looked_at: float | None = None
         self._left_behind: set[str] = set()
         scheduled = {
-            route.function: route.cron
+            route.function: (route.cron, route.missed, route.overlap)
             for shared in functions
             for route in shared.routes.values()
             if route.cron is not None and route.function is not None
@@ -46,13 +46,16 @@ class DeclaredSchedules:
             scheduled = {}
         if scheduled and queue.settings.principal is None:
             raise Misconfigured(
-                "A function has cron=, but the worker has no name to send its tasks under. Start the worker with "
-                "--as NAME. If you create a Worker in Python, pass it a queue opened with principal=..."
+                "A function has cron=, but the worker has no name to send its tasks under. Give the App a "
+                "principal=, or start the worker with --as NAME. If you create a Worker in Python, pass it a queue "
+                "opened with principal=..."
             )
-        for function, cron in scheduled.items():
+        for function, (cron, missed, overlap) in scheduled.items():
             name, message = schedule_name(function.queue, function.name), function.using(reply_to=None).message()
             try:
-                definition = checked_schedule(name, cron.expression, message, cron.zone, ONCE, False, queue.settings)
+                definition = checked_schedule(
+                    name, cron.expression, message, cron.zone, missed, overlap, queue.settings
+                )
             except InvalidEnvelope as error:
                 raise Misconfigured(f"The schedule {name!r} cannot be stored: {error}") from error
             self._declared[name] = Declaration(

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -144,14 +145,10 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
         return Prediction(task, DIFFERS, "its handler takes no steps any more, and would start from scratch")
     attempt.callee.guard = None  # Its stored steps were approved, and nothing new is run.
     attempt.replay = replay = new_replay(attempt)
+    app = copy(worker.app)
+    app.failure_hooks, app.contexts = [], [*app.contexts, replay.watching]
     runner = Runner(
-        loop,
-        worker.queue,
-        is_inline=False,
-        ledger=None,
-        failure_hooks=(),
-        arounds=[*worker.app.contexts, replay.watching],
-        on_end=lambda _: loop.call_soon_threadsafe(ended.set),
+        loop, worker.queue, app, is_inline=False, ledger=None, on_end=lambda _: loop.call_soon_threadsafe(ended.set)
     )
     try:
         with replay.watching():  # Behind a plain decorator, a coroutine runs in this thread, and the contexts do not.

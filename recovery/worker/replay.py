@@ -81,6 +81,7 @@ class Step:
     returned: list[Any] = field(default_factory=list)
     """The value of its function, as soon as that has returned."""
     storing: Future[None] | None = None
+    function: Callable[[], Any] | None = None
 
 
 class Replay:
@@ -193,7 +194,8 @@ class Replay:
         self._attempt.is_storing = True
         try:
             self._repeated(lambda: store_costs(self._queue, [self._attempt]))  # First: no later run reports them.
-            new = replace(new, value=new_steps.once_step(new.number, new.function, value, self.settings).value)
+            encoded = new_steps.once_step(new.number, new.function, value, self.settings, step.function)
+            new = replace(new, value=encoded.value)
             self._repeated(lambda: self._queue.runtime.add_once(self._attempt.claim, new))
         except (InvalidEnvelope, Unauthorized) as refusal:
             self._stored.notes.append(StepNote(new.number, Note.NOT_STORED))

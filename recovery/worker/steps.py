@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, ParamSpec, Self, TypedDict, TypeVar, Unp
 from recovery import handlers
 from recovery.errors import InvalidEnvelope, chain_of
 from recovery.model.messages import Duration, Message, Payload
+from recovery.model.options import replacing_alternatives
 from recovery.model.validation import BATCH_MAX
 from recovery.model.workflows.arguments import Subject, function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
@@ -94,7 +95,7 @@ class _Naming:
     def _wanted_call(self, to: str | Message, payload: Payload | None, options: CallOptions) -> WantedStep:
         if isinstance(to, Message) and payload is not None:
             raise InvalidEnvelope("A Message has its payload already. Leave out payload.", field="payload")
-        message = replace(to if isinstance(to, Message) else Message(to, payload), **options)  # type: ignore[arg-type]
+        message = replace(to if isinstance(to, Message) else Message(to, payload), **replacing_alternatives(options))  # type: ignore[arg-type]
         return wanted_steps.call(self._name, [message], self._run.replay.settings, is_single=True)
 
     def _wanted_once(self, function: partial[Any], *, is_strict: bool = False) -> WantedStep:
@@ -206,7 +207,7 @@ class Steps(_Naming):
         replay, failures = self._run.replay, self._run.handled_errors()
         with self._run.one_step(is_in_place=self._place() == self._run.place):
             with replay.guarded():
-                step = Step(wanted(), failures)
+                step = Step(wanted(), failures, function=function)
             if not replay.take(step) and function is not None:
                 with replay.guarded(is_users_code=True):
                     step.returned.append(function())
@@ -336,7 +337,7 @@ class AsyncSteps(_Naming):
     ) -> list[StepItem]:
         replay = self._run.replay
         with replay.guarded():
-            step = Step(wanted(), failures)
+            step = Step(wanted(), failures, function=function)
             for future in replay.look_up(step):
                 await _result_of(future)
         if step.items or function is None:

@@ -28,7 +28,7 @@ from recovery.storage.forks import is_patched
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
-from recovery.worker.execution.attempt import INTERRUPT, Ending, Interruption, Outcome, Stuck
+from recovery.worker.execution.attempt import INTERRUPT, Attempt, Ending, Interruption, Outcome, Stuck
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.gate import check_guards, guarded
 from recovery.worker.execution.heartbeat import Heartbeat
@@ -44,9 +44,13 @@ NOTE_SECONDS: Final = 60.0
 """How often the service notes a client that only claims."""
 LAST_HOOKS_SECONDS: Final = 1.5
 """After the grace and the time that a handler has to end, the parent process waits only a little longer."""
+GEVENT_REMEDY: Final = "Call monkey.patch_all() only where the web server starts, in a module that no worker imports."
 HALF_PATCHED: Final = (
-    "gevent has patched queue but not threading, so the threads of a worker cannot wake each other. Call "
-    "monkey.patch_all(thread=False, queue=False)."
+    f"gevent has patched queue but not threading, so the threads of a worker cannot wake each other. {GEVENT_REMEDY}"
+)
+PATCHED_SOCKETS: Final = (
+    "gevent has patched sockets, and this worker runs handlers in threads. A client that shares its connections "
+    f"between threads can then fail after it has sent a request, which the next attempt sends again. {GEVENT_REMEDY}"
 )
 
 
@@ -70,6 +74,8 @@ class Worker(FormerWorkerMethods):
     """Set in a process that a parent replaces when it dies."""
     report_batch: Callable[[Sequence[Outcome]], object] | None = None
     """Set in place of `report`, to get all outcomes of a transaction at once."""
+    after_interruption: Callable[[Attempt], object] | None = None
+    """Called in the handler's thread when it has ended after a timeout, a lost claim or a stop."""
     is_always_inline = False
     """True to run all handlers one after the other, in the thread that calls `run`."""
     execution_state: WorkerState
@@ -103,12 +109,13 @@ class Worker(FormerWorkerMethods):
         self.slots = [Slots(route, slots, timeout_seconds, pause_after) for route in routes]
         checked_int(sum(group.count for group in self.slots), "The sum of all slots", 1, SLOTS_MAX, Misconfigured)
         self.queue = queue = sync_queue(queue)
-        self._chores = Chores(queue, [route for route in routes if isinstance(route, FunctionRoutes)])
+        self.chores = Chores(queue, [route for route in routes if isinstance(route, FunctionRoutes)])
         takes_steps = any(callee.takes_steps for group in self.slots for callee in group.callees)
         if takes_steps and queue.settings.principal is None:
             raise Misconfigured(
-                "A handler takes `task`, but the worker has no name to send its calls under. Start the worker with "
-                "--as NAME. If you create a Worker in Python, pass it a queue opened with principal=..."
+                "A handler takes `task`, but the worker has no name to send its calls under. Give the App a "
+                "principal=, or start the worker with --as NAME. If you create a Worker in Python, pass it a queue "
+                "opened with principal=..."
             )
         callees = [callee for group in self.slots for callee in group.callees]
         check_guards(queue, callees, approval_valid_seconds)
@@ -116,7 +123,7 @@ class Worker(FormerWorkerMethods):
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._take_overrides()
         self.queues = self.execution_state.queues
-        self._heartbeat = Heartbeat(self.execution_state, self._chores)
+        self._heartbeat = Heartbeat(self.execution_state, self.chores)
         self._report, self.on_claim, self.on_stuck = report, on_claim, on_stuck
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
@@ -231,7 +238,10 @@ class Worker(FormerWorkerMethods):
             raise
 
     def _new_scheduler(self, loop: asyncio.AbstractEventLoop, *, is_inline: bool, drain: bool, once: bool) -> Scheduler:
-        parts = (self.execution_state, self._observers(), self._heartbeat, self._chores, self.app, loop)
+        has_threads = not is_inline and not all(callee.is_async for group in self.slots for callee in group.callees)
+        if has_threads and is_patched("socket") and not is_patched("threading"):
+            warn_once(PATCHED_SOCKETS)
+        parts = (self.execution_state, self._observers(), self._heartbeat, self.chores, self.app, loop)
         step_threads = self._inline_step_threads if is_inline else None
         return Scheduler(*parts, is_inline=is_inline, drain=drain, once=once, step_threads=step_threads)
 
@@ -242,6 +252,7 @@ class Worker(FormerWorkerMethods):
             on_claim=self.on_claim,
             on_stuck=self.on_stuck,
             ledger=self.ledger,
+            after_interruption=self.after_interruption,
         )
 
     def _on_signal(self, number: int, _frame: object) -> None:

@@ -1,13 +1,16 @@
 """The shop of docs/database/sqlalchemy.md, as the page has it."""
 
 import asyncio
+import contextlib
 import re
 import runpy
 
 import pytest
 import sqlalchemy as sa
 
-from recovery import Fenced, Queue
+from recovery import Queue
+from recovery.handlers import current_claim
+from recovery.testing import run_claimable_async
 from tests.plugins.commands import ROOT
 from tests.plugins.ports import free_port
 from tests.proof.test_docs import run
@@ -27,21 +30,31 @@ def stock_changes(engine):
 
 @pytest.mark.slow
 def test_a_handler_that_runs_twice_changes_the_stock_once(database_url, engine, tmp_path, monkeypatch):
+    """The first attempt loses its claim before it ends."""
     (tmp_path / "shop.py").write_text(PROGRAM)
     monkeypatch.setenv("SHOP_DATABASE", async_url(database_url))
     shop = runpy.run_path(str(tmp_path / "shop.py"))
-    queue, purchase = shop["queue"], shop["Purchase"](email="ann@example.com", quantity=2)
+    app, purchase, claims = shop["app"], shop["Purchase"](email="ann@example.com", quantity=2), []
 
-    async def scenario():
+    async def scenario(queue):
+        @app.around
+        @contextlib.contextmanager
+        def lose_the_first_claim():
+            if claim := current_claim():
+                claims.append(claim)
+            if len(claims) == 1:
+                queue.release(claim)
+            yield
+
         async with shop["lifespan"](shop["api"]):
             await shop["place_order"](purchase)
-            await queue.release(lost := await queue.claim("slow", ["stock"]))
-            await shop["take_from_stock"](purchase, await queue.claim("fast", ["stock"]))
-            with pytest.raises(Fenced):
-                await shop["take_from_stock"](purchase, lost)
-            return [task.payload["to"] for task in await queue.tasks(queue="mail")]
+            await run_claimable_async(queue, app)
 
-    assert (asyncio.run(scenario()), stock_changes(engine)) == (["ann@example.com"], [-2])
+    with Queue.open(database_url, principal="shop") as queue:
+        asyncio.run(scenario(queue))
+        assert [claim.queue for claim in claims] == ["stock", "stock", "mail"]
+        assert [task.payload["to"] for task in queue.tasks(queue="mail")] == ["ann@example.com"]
+    assert stock_changes(engine) == [-2]
 
 
 @pytest.mark.slow

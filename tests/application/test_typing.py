@@ -12,6 +12,7 @@ PROGRAM = """
 from typing import TypedDict, assert_type
 
 import flask
+from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 import recovery
@@ -87,6 +88,16 @@ def use_repositories(session: Session) -> None:
     assert_type(queue.claim("w"), recovery.Claim | None)
     InboxRepository(session).send("mail", {}, dalay=60)  # refused
     queue.send("mail", {}, dalay=60)  # refused
+
+async def sends(session: Session, async_session: AsyncSession) -> None:
+    assert_type(export.send(7), recovery.Ack)
+    assert_type(claimed.using(delay=60).on(session).send(n=7), recovery.Ack)
+    assert_type(await export.on(async_session).using(key="7").send(7), recovery.Ack)
+    assert_type(await bare.send_async("Ada"), recovery.Ack)
+    export.send("seven")  # refused
+    export.on(session).send(user=7)  # refused
+    export.on(async_session).send(7)  # refused
+    recovery.App(principle="shop")  # refused
 """
 
 

@@ -9,6 +9,8 @@ import traceback
 import warnings
 from collections.abc import Callable
 
+import psutil
+
 PATIENCE_SECONDS = 60.0
 
 
@@ -39,3 +41,11 @@ def exit_code(child: int) -> int:
             end = float("inf")
         time.sleep(0.002)
     return os.waitstatus_to_exitcode(ended[1])
+
+
+def is_alive(process_id: int) -> bool:
+    """Whether a process runs. One that has ended, but was not waited for, does not."""
+    try:
+        return psutil.Process(process_id).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False

@@ -3,10 +3,10 @@
 import subprocess
 import sys
 
-import psutil
 import pytest
 
 from tests.plugins.commands import wait_for
+from tests.plugins.processes import is_alive
 from tests.proof.environments import ROOT
 
 pytestmark = pytest.mark.slow
@@ -31,13 +31,6 @@ def test_leaves_an_orphan():
 def test_passes():
     pass
 """
-
-
-def is_alive(pid):
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 def test_the_next_test_runs_and_nothing_is_left(tmp_path, monkeypatch):

@@ -96,7 +96,7 @@ def test_4_19_the_decorator_names_the_right_option(option, remedy):
 
 
 def test_delay_suggests_the_callers_transaction():
-    with pytest.raises(AttributeError, match=r"queue\.send\(.*queue\.on\(session\)\.send\("):
+    with pytest.raises(AttributeError, match=r"function\.send\(.*function\.on\(session\)\.send\("):
         App().task(export).delay(1)
 
 

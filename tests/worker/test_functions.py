@@ -89,7 +89,7 @@ def test_4_19_options_and_duplicates(queue, engine, app, clock):
         queue.send(first.message(1), {})
     with pytest.raises(InvalidEnvelope, match="Send its message"):
         queue.send(first)
-    with pytest.raises(AttributeError, match=r"queue\.send"):
+    with pytest.raises(AttributeError, match=r"function\.send"):
         first.delay(1)
 
 

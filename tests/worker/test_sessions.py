@@ -405,3 +405,119 @@ def test_4_25_a_send_that_nobody_commits_gets_a_warning(shop, way, caplog, commi
     forward = way.task(name="forward")(lambda: shop.queue.on(session).send("mail", {}).ack)
     assert shop.run(forward.message()).state == "done"
     assert (bool(sent(shop.queue, "mail")), "did not commit afterwards" in caplog.text) == (commits, not commits)
+
+
+@pytest.mark.parametrize("change", ["added", "modified", "raw"])
+def test_4_26_a_close_that_discards_changes_fails_the_task(shop, change):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(order_id=1))
+
+    @shop.task()
+    def reward(session):
+        if change == "added":
+            session.add(Point(order_id=7))
+        elif change == "modified":
+            session.get_one(Point, 1).order_id = 7
+        else:
+            session.connection().connection.cursor().execute("UPDATE points SET order_id = 7")
+        session.close()
+
+    task = shop.run(reward.message())
+    assert (task.state, task.attempts, shop.points()) == ("failed", 1, [1])
+    assert "Remove close()" in task.reason
+
+
+def test_4_26_an_exception_keeps_its_meaning_if_the_session_is_closed_on_its_way(shop):
+    @shop.task()
+    def reward(session):
+        with session:
+            session.add(Point(order_id=7))
+            raise Later(30)
+
+    task = shop.run(reward.message())
+    assert (task.state, task.attempts, shop.points()) == ("pending", 0, [])
+
+
+@plain
+def test_4_26_a_rollback_by_the_driver_fails_the_task(shop):
+    @shop.task()
+    def reward(session):
+        session.execute(sa.insert(Point).values(order_id=7))
+        session.connection().connection.rollback()
+        session.execute(sa.insert(Point).values(order_id=8))
+
+    assert ("ended before the worker" in shop.run(reward.message()).reason, shop.points()) == (True, [])
+
+
+@pytest.mark.parametrize("way", ["threads"], indirect=True)
+def test_4_26_a_session_that_two_tasks_would_share_is_refused(shop, caplog):
+    shared = Session(shop.engine)
+    shop.app.session = lambda: shared
+
+    @shop.task()
+    def reward(session):
+        wait_for(lambda: "Another task is using the same session" in caplog.text)
+        session.add(Point(order_id=7))
+
+    shop.queue.send_all([reward.message(), reward.message()])
+    with pytest.raises(Misconfigured, match="same session"):
+        run_claimable(shop.queue, shop.app)
+    assert (sorted((task.state, task.attempts) for task in sent(shop.queue)), shop.points()) == (
+        [("done", 1), ("pending", 0)],
+        [7],
+    )
+
+
+@only_postgresql
+@pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
+def test_4_26_a_dead_connection_in_the_pool_costs_no_attempt(shop, engine):
+    @shop.task(max_attempts=1)
+    def reward(session, order_id: int):
+        with shop.engine.connect() as idle, engine.connect() as other:
+            process_id = idle.scalar(sa.text("SELECT pg_backend_pid()"))
+            idle.close()
+            assert other.scalar(sa.text("SELECT pg_terminate_backend(:id, 30000)"), {"id": process_id})
+        session.add(Point(order_id=order_id))
+
+    assert [shop.run(reward.message(order_id)).state for order_id in (1, 2)] == ["done", "done"]
+    assert shop.points() == [1, 2]
+
+
+def test_12_10_a_unique_task_sends_its_next_run_through_its_session(shop):
+    @shop.task()
+    def poll(session, page: int):
+        session.add(Point(order_id=page))
+        for _ in range(2 * (page < 3)):
+            poll.using(key="poll", if_open="unique").send(page + 1)
+
+    shop.run(poll.using(key="poll", if_open="unique").message(1))
+    assert shop.points() == [1, 2, 3]
+    assert [task.state for task in sent(shop.queue)] == ["done", "done", "cancelled", "done", "cancelled"]
+
+
+@pytest.mark.parametrize("way", ["main thread", "threads"], indirect=True)
+def test_4_28_the_session_of_a_hook_is_closed(shop):
+    """The hook still has Flask's context, which has ended, and so would never remove its session."""
+    db, site = SQLAlchemy(), Flask(__name__)
+    site.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
+    db.init_app(site)
+    shop.app.around(site.app_context)
+    shop.app.on_failure(lambda error, claim: (db.session.add(Point(order_id=1)), db.session.commit()))
+    shop.app.on_failure(lambda error, claim: (db.session.add(Point(order_id=2)), db.session.flush()))
+    assert shop.run(shop.app.task(lambda: 1 / 0, name="divide", max_attempts=1).message()).state == "failed"
+    with site.app_context():
+        assert (db.engine.pool.checkedout(), shop.points()) == (0, [1])
+        db.engine.dispose()
+
+
+@pytest.mark.parametrize("way", ["coroutines"], indirect=True)
+def test_4_28_the_async_session_of_a_hook_is_closed(shop):
+    sessions = []
+
+    @shop.app.on_failure
+    async def note(error, claim):
+        sessions.append(shop.app.session())
+        await sessions[0].execute(sa.insert(Point).values(order_id=1))
+
+    assert shop.run(shop.task(name="divide", max_attempts=1)(lambda session: 1 / 0).message()).state == "failed"
+    assert (sessions[0].in_transaction(), shop.points()) == (False, [])

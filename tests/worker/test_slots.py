@@ -13,7 +13,6 @@ from recovery.testing import run_claimable
 from recovery.worker import Worker
 from tests.plugins.commands import PATIENCE_SECONDS, SHORT_LEASE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
-from tests.plugins.databases import only_sqlite
 from tests.plugins.queues import AUTH, LEASE_SECONDS, envelope
 
 

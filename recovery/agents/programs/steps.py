@@ -25,8 +25,8 @@ from recovery.agents.programs import step_commands
 from recovery.agents.programs.runs import POLL_SECONDS, tail
 from recovery.errors import CallFailed, Misconfigured
 from recovery.handlers import Failed, Postponed
+from recovery.model.durations import parse_span
 from recovery.model.encoding.conversion import result_as_text
-from recovery.model.fields import parse_span
 from recovery.model.messages import Message
 from recovery.model.validation import KEY_BYTES_MAX
 from recovery.model.workflows.arguments import hash_arguments

@@ -18,15 +18,25 @@ from recovery.agents.coding.places import checked_repository
 from recovery.agents.command import CommandHandler
 from recovery.agents.programs.pipeline import handing_on
 from recovery.agents.programs.worker_faults import check_program
-from recovery.app import SLOTS_MAX, App
+from recovery.app import SLOTS_MAX
 from recovery.cli.command import Options
+from recovery.cli.input.apps import Place, ServedApp, load_app
 from recovery.cli.input.files import read_text
 from recovery.cli.input.limits import AttemptsMax, ChainTasksMax, MaxHops, Retention, check_settings, chosen
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError, blaming
-from recovery.cli.options import AsJson, Check, Schema, TablePrefix, UrlOrService, age, open_with_retry, shown
+from recovery.cli.options import (
+    AsJson,
+    Check,
+    Schema,
+    TablePrefix,
+    WorkerUrl,
+    age,
+    note_local_file,
+    open_with_retry,
+    shown,
+)
 from recovery.cli.output.outcomes import WorkReporter, print_notice
 from recovery.compat.handlers import current_handler
-from recovery.errors import Misconfigured
 from recovery.integrations.logs import log_as_json
 from recovery.model.encoding.display import one_line
 from recovery.model.messages import DEFAULT_QUEUES
@@ -107,7 +117,8 @@ Principal = Annotated[
     typer.Option(
         "--as",
         metavar="NAME",
-        help="The sender name for tasks that this worker sends. Workflows, cron functions and Finish(then=) need one.",
+        help="The sender name for tasks that this worker sends. Workflows, cron functions and Finish(then=) need one."
+        "  [default: the principal of --app]",
     ),
 ]
 Targets = Annotated[
@@ -226,7 +237,7 @@ class WorkOptions(Options):
     max_tasks: MaxTasks = None
     log_format: LogFormat = "text"
     check: Check = False
-    url: UrlOrService
+    url: WorkerUrl
     table_prefix: TablePrefix = ""
     schema: Schema = None
     as_json: AsJson = False
@@ -234,14 +245,21 @@ class WorkOptions(Options):
     def run(self) -> int:
         for error in self.usage_errors():
             raise error
-        pool = self._pool()
+        served = self._served_app()
+        pool = self._pool(served)
+        if not (self.is_url_named or served):
+            note_local_file()
         hide_urls(self.url)
         if self.log_format == "json":
             log_as_json()
+        if served is None:
+            self._announce(self.url)
+        return pool.run()
+
+    def _announce(self, url: str) -> None:
         if not (self.drain or self.once):
             names = one_line(", ".join(self.queues or self.app or DEFAULT_QUEUES))
-            print_notice(f"Waiting for tasks of {names} in {shown(self.url)}")
-        return pool.run()
+            print_notice(f"Waiting for tasks of {names} in {shown(url)}")
 
     def usage_errors(self) -> Iterator[UsageError]:
         """Yield what is missing, or does not go together."""
@@ -278,8 +296,13 @@ class WorkOptions(Options):
         mistakes = self.mistakes_without_database()
         if mistakes or is_service(self.url):  # A service may not be up yet, and is not called.
             return mistakes
-        with mistakes.about("url"), self._open_queue() as queue, blaming(self._source(), WORKER_ARGUMENTS):
-            self._pool().check(queue)
+        if (served := self._served_app()) is not None:
+            with mistakes.about("app"):
+                served.load()
+        if not mistakes:
+            open_queue = self._open_queue if served is None else served.open_queue
+            with mistakes.about("url"), open_queue() as queue, blaming(self._source(), WORKER_ARGUMENTS):
+                self._pool(served).check(queue)
         return mistakes
 
     def mistakes_without_database(self) -> Mistakes:
@@ -353,7 +376,13 @@ class WorkOptions(Options):
     def _read_instructions(self) -> str:
         return "" if self.instructions is None else read_text(str(self.instructions), JSON_BYTES_MAX)
 
-    def _pool(self) -> WorkerPool:
+    def _served_app(self) -> ServedApp | None:
+        if not self.app:
+            return None
+        flags = Place(self.url, self._settings() | {"table_prefix": self.table_prefix})
+        return ServedApp(self.app[0], self.queues, flags, is_url_named=self.is_url_named, on_start=self._announce)
+
+    def _pool(self, served: ServedApp | None) -> WorkerPool:
         config = PoolConfig(
             queues=tuple(self.queues) if self.queues else None,
             concurrency=self.concurrency,
@@ -373,16 +402,21 @@ class WorkOptions(Options):
             logs_json=self.log_format == "json",
             is_app=bool(self.app),
         )
+        make_reporter = partial(WorkReporter, config, as_json=self.as_json)
+        if served is None:
+            make_handler = partial(self._make_handler, self._read_instructions())
+            return WorkerPool(
+                config, open_queue=self._open_queue, make_handler=make_handler, make_reporter=make_reporter
+            )
         return WorkerPool(
             config,
-            open_queue=self._open_queue,
-            make_handler=partial(self._make_handler, self._read_instructions()),
-            make_reporter=partial(WorkReporter, config, as_json=self.as_json),
+            open_queue=served.open_queue,
+            make_handler=lambda _: served.load(),
+            make_reporter=make_reporter,
+            load_app=served.load,
         )
 
-    def _make_handler(self, instructions: str, queue: Queue) -> handlers.Handler | App:
-        if self.app:
-            return load_app(self.app[0])
+    def _make_handler(self, instructions: str, queue: Queue) -> handlers.Handler:
         if self.handler:
             return current_handler(handlers.load(self.handler[0]))
         program: handlers.Handler
@@ -413,16 +447,3 @@ def _check_service(url: str, settings: dict[str, Any], mistakes: Mistakes) -> No
             mistakes.append(OptionError(name, sentence))
     with mistakes.about("url"):
         Client(read_url(url)).close()  # It reads the token.
-
-
-def load_app(name: str) -> App:
-    """Import the App `MODULE:NAME`. Raises Misconfigured."""
-    if ":" not in name:
-        raise Misconfigured("An App is written as MODULE:NAME, for example shop:app.")
-    app: object = handlers.load(name)
-    if not isinstance(app, App):
-        hint = " To call a factory, write --app 'MODULE:NAME()'." if callable(app) else ""
-        raise Misconfigured(
-            f"{name} is a {type(app).__name__}. --app needs a recovery.App; --handler takes a function.{hint}"
-        )
-    return app

@@ -86,7 +86,7 @@ def checked_webhook(webhook: Webhook) -> Webhook:
         raise InvalidEnvelope(f"name becomes part of a URL, so it must have {rule}.", field="name", limit=60)
     one_of((GITHUB, STANDARD, STRIPE)).check(webhook.kind, "kind")
     checked_text(webhook.to, "to")
-    checked_rate(webhook.rate)
+    webhook = replace(webhook, rate=checked_rate(webhook.rate))
     if webhook.prompt is not None and type(webhook.prompt) is not str:
         raise InvalidEnvelope("prompt must be a str.", field="prompt")
     encoded_json(webhook.prompt, "prompt", PROMPT_BYTES_MAX)

@@ -10,6 +10,7 @@ from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_
 
 
 class _Field(NamedTuple):
+    name: str
     output_name: str
     input_names: tuple[str, ...]
     annotation: Any
@@ -41,6 +42,11 @@ def with_input_names(value: Any, kind: Any) -> Any:
     if isinstance(value, dict) and isinstance(origin, type) and issubclass(origin, Mapping) and arguments:
         return {key: with_input_names(item, arguments[-1]) for key, item in value.items()}
     return _renamed(value, kind) if origin is None and isinstance(kind, type) else value
+
+
+def attribute_names(kind: type) -> dict[str, str]:
+    """Return the attribute for each key under which a field of a class is written or read."""
+    return {key: one.name for one in _fields(kind) for key in (one.output_name, *one.input_names)}
 
 
 def _renamed(value: Any, kind: type) -> Any:
@@ -81,7 +87,7 @@ def _fields(kind: type) -> list[_Field]:
         hints = get_type_hints(kind) if is_dataclass(kind) or hasattr(kind, "__required_keys__") else {}
     except NameError:
         return []
-    return [_Field(name, (name,), hint) for name, hint in hints.items()]
+    return [_Field(name, name, (name,), hint) for name, hint in hints.items()]
 
 
 def _model_field(name: str, info: Any, config: Mapping[str, Any]) -> _Field:
@@ -89,4 +95,4 @@ def _model_field(name: str, info: Any, config: Mapping[str, Any]) -> _Field:
     names = [choice for choice in getattr(alias, "choices", [alias]) if isinstance(choice, str)]
     names = names if config.get("validate_by_alias", True) else []
     names += [name] if config.get("populate_by_name") or config.get("validate_by_name") else []
-    return _Field(info.serialization_alias or info.alias or name, tuple(names), info.annotation)
+    return _Field(name, info.serialization_alias or info.alias or name, tuple(names), info.annotation)

@@ -18,6 +18,7 @@ from recovery.model.encoding.canonical import canonical_json
 from recovery.model.encoding.comparison import field_names, first_difference
 
 PROBLEMS_MAX: Final = 10
+_UNKNOWN_PARTS: Final = ("extra_forbidden", "unexpected_keyword_argument", "enum")
 _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
     str: (str,),
     int: (int,),
@@ -32,6 +33,9 @@ class MismatchError(Exception):
 
     `location` has the indexes and keys that lead to the first misfit, and `rule` is pydantic's name for its fault.
     """
+
+    is_unknown_part = False
+    """Whether the only faults are fields or enum members that the type does not have."""
 
     def __init__(self, fields: str, details: str, location: tuple[int | str, ...] = (), rule: str = "") -> None:
         super().__init__(fields)
@@ -63,7 +67,9 @@ class Reader:
         # Deeper names can be keys of the payload, and messages can quote it.
         names = dict.fromkeys(str(problem["loc"][0]) for problem in problems if problem["loc"])
         details = (f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}".removeprefix(": ") for problem in problems)
-        raise MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
+        mismatch = MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
+        mismatch.is_unknown_part = all(problem["type"] in _UNKNOWN_PARTS for problem in problems)
+        raise mismatch
 
     def dump(self, value: Any) -> Any:
         """Return the JSON form of what only pydantic can write, such as bytes. Anything else stays as it is."""

@@ -36,18 +36,18 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
     raise InvalidEnvelope(f"{subject} {problem}.", field=name)
 
 
-def plain_result(value: Any, function: Callable[..., Any] | None) -> Any:
+def plain_result(value: Any, function: Callable[..., Any] | None, field: str = "result") -> Any:
     """Return what a function has returned as a JSON value. What has no such form stays for the check to refuse."""
-    plain = _in_form_of_field(value, "result")
-    if _json_refusal(plain, "result") is None:
+    plain = _in_form_of_field(value, field)
+    if _json_refusal(plain, field) is None:
         return plain
     if function is not None and not isinstance(value, Iterator):  # pydantic would run a generator.
         with suppress(Exception):  # The annotation need not be known or true, and its validators may raise anything.
             reader = Reader(evaluated(signature_of(function).return_annotation, function))
             plain = reader.dump(value)
-            if _json_refusal(plain, "result") is None and first_difference(value, reader.read(plain)) is None:
+            if _json_refusal(plain, field) is None and first_difference(value, reader.read(plain)) is None:
                 return plain
-    return LooseConversion("result", JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX)
+    return LooseConversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX)
 
 
 def _in_form_of_field(value: Any, field: str) -> Any:

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.canonical import task_id as make_task_id
+from recovery.model.encoding.values import plain_result
 from recovery.model.fields import as_title
 from recovery.model.inputs.messages import Limits, NewMessage, check_no_budget, listed_message
-from recovery.model.messages import AWAITED_KEY, DEFAULT_QUEUE, QUESTION_ATTEMPTS, SENDER, Duration, Message
+from recovery.model.messages import (
+    AWAITED_KEY,
+    DEFAULT_QUEUE,
+    QUESTION_ATTEMPTS,
+    SENDER,
+    Duration,
+    Message,
+    function_of,
+)
 from recovery.model.validation import BATCH_MAX, TIME_MAX, checked_delay, checked_names, checked_text, encoded_json
-from recovery.model.workflows.arguments import as_json
 from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind
 
 
@@ -86,9 +94,13 @@ def wait_step(
     return NewStep(number, StepKind.WAIT, [question_at(f"{task_id}:{number}:0", message, limits)])
 
 
-def once_step(number: int, name: object, value: Any, settings: Limits) -> NewStep:
-    """Return the step that keeps the result of a function."""
-    text = encoded_json(as_json(value, "The result of once"), "The result of once", settings.result_bytes_max)
+def once_step(
+    number: int, name: object, value: Any, settings: Limits, function: Callable[..., Any] | None = None
+) -> NewStep:
+    """Return the step that keeps the result of a function, in the form of clause 5.11."""
+    text = encoded_json(
+        plain_result(value, function, "The result of once"), "The result of once", settings.result_bytes_max
+    )
     return NewStep(number, StepKind.ONCE, function=checked_text(name, "name"), value=text)
 
 
@@ -111,7 +123,8 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
             "calling task.",
             field="key",
         )
-    if message.reply_to not in (SENDER, None):
+    # The `reply_to` of a task function is its default for when it is sent, and not called.
+    if message.reply_to not in (SENDER, None) and function_of(message.payload) is None:
         raise InvalidEnvelope("The result of a call goes to its caller. Leave out reply_to.", field="reply_to")
     check_no_budget(call)
     if message.deadline is None and message.expires_in is None:

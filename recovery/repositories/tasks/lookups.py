@@ -59,6 +59,14 @@ class LookupRepository(Repository):
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
+    def running_ids(self, task_ids: Sequence[str]) -> set[str]:
+        """Return those of these tasks that are running."""
+        inbox, tasks = self.tables.inbox, self.tables.tasks
+        state = sa.select(tasks.c.state).where(tasks.c.number == inbox.c.number).scalar_subquery()
+        is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
+        running = sa.select(inbox.c.task_id).where(is_named, state == states.RUNNING)
+        return set(self.execute(running, **among_parameter("task_ids", task_ids)).scalars())
+
     def checkpoint_of(self, task_id: str) -> Any:
         """Return the checkpoint of a task, or None."""
         checkpoints, inbox = self.tables.checkpoints, self.tables.inbox

@@ -117,6 +117,10 @@ class Backend(Protocol):
         """Return a new engine for threads that reaches the same database as the `sync_engine` of an AsyncEngine."""
         ...
 
+    def url_of(self, engine: sa.Engine) -> sa.URL:
+        """Return the URL by which a queue reaches the database of a caller's engine. Raises Misconfigured."""
+        ...
+
     def check_engine(self, engine: sa.Engine) -> None:
         """Raise Misconfigured for a caller's engine that cannot be used."""
         ...
@@ -195,6 +199,14 @@ class Backend(Protocol):
 
     def is_intact(self, connection: sa.Connection) -> bool:
         """Whether the transaction is open and can be committed. Sends nothing."""
+        ...
+
+    def has_transaction(self, connection: sa.Connection) -> bool:
+        """Whether the driver has an open transaction, even one that has failed. Sends nothing."""
+        ...
+
+    def write_check(self, connection: sa.Connection) -> Callable[[], bool]:
+        """Return a function that tells whether the transaction that has just begun has changed a row."""
         ...
 
     def check_commit(self, connection: sa.Connection) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import signal
+import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
@@ -21,8 +23,11 @@ from recovery.queue import Queue
 from recovery.worker.execution.callees import Callee
 
 if TYPE_CHECKING:
+    from sqlalchemy import Engine
     from sqlalchemy.orm import Session
     from sqlalchemy.pool import PoolProxiedConnection
+
+    from recovery.worker.execution.session_guard import SessionGuard
 
 POLL_SECONDS: Final = 0.2
 """How often running handlers are checked."""
@@ -30,6 +35,8 @@ LOOK_SECONDS: Final = POLL_SECONDS
 """Its released name."""
 STUCK_SECONDS: Final = 2.0
 """How long a handler may take to end after it was interrupted."""
+HOOKS_SECONDS: Final = 60.0
+"""How long the functions of `on_failure` may take for one attempt."""
 INTERRUPT: Final = signal.SIGURG
 """The signal that interrupts a handler in the main thread. By default, it does nothing."""
 
@@ -109,6 +116,7 @@ class TakenSteps(Protocol):
 class Attempt:
     """A claimed task, from its claim until its ending is stored. `claim` is the latest one."""
 
+    _lock = threading.Lock()
     interruption: Interruption | None = None
     interrupted_at = 0.0
     was_interrupted = False
@@ -116,6 +124,13 @@ class Attempt:
     is_running = False
     """Whether the handler's own code runs, and so may get an exception."""
     has_returned = False
+    hooks_began_at: float | None = None
+    """Set when the handler has failed. From then on, an interruption is one of the functions of `on_failure`."""
+    counts_as_running = False
+    """Whether it counts among the running tasks of its function or queue. One that is declined at once does not."""
+    session_guard: SessionGuard | None = None
+    session_engine: Engine | None = None
+    """The engine of the function's session, if its connections have to be checked before they are used."""
     has_own_finish = False
     """Whether the handler has called `finish` for this claim. It may not have committed that."""
     has_sent_commit = False
@@ -164,6 +179,20 @@ class Attempt:
     def should_stop(self) -> bool:
         """Whether the handler should end soon."""
         return self.interruption is not None or self.is_worker_stopping()
+
+    def interrupt(self, interruption: Interruption, *, of_hooks: bool) -> bool:
+        """Note why the handler or its hooks must end. Return False if that is noted already, or they have ended."""
+        with self._lock:
+            is_new = self.interruption is None and self.ending is None and of_hooks == (self.hooks_began_at is not None)
+            if is_new:
+                self.interrupted_at, self.interruption = time.monotonic(), interruption
+            return is_new
+
+    def begin_hooks(self, now: float) -> None:
+        """Forget the handler's timeout and interruption: the functions of `on_failure` have a time of their own."""
+        with self._lock:
+            self.hooks_began_at, self.interruption = now, None
+            self.was_interrupted = self.is_stuck = False
 
     def take_interruption(self) -> bool:
         """Return True, only once, if the handler must get `Stopped` now."""

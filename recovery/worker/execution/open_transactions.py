@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sqlite3
 import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -29,6 +31,7 @@ NOT_SENT: Final = (
     "Warning: Task %s: its handler used queue.on(session), but did not commit afterwards. The messages that it sent "
     "in that transaction are not stored. Commit before the handler returns."
 )
+_hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
 
 
 def watch_sessions() -> None:
@@ -39,9 +42,27 @@ def watch_sessions() -> None:
 
 
 def _on_begin(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is None and isinstance(attempt := handlers.current.get(), Attempt):
+    if transaction.parent is not None:
+        return
+    if (of_hook := _hook_sessions.get()) is not None:
+        of_hook.add(session)
+    elif isinstance(attempt := handlers.current.get(), Attempt):
         attempt.sessions = attempt.sessions or WeakSet()
         attempt.sessions.add(session)
+        if attempt.session_guard is not None:
+            attempt.session_guard.notice(session)
+
+
+def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
+    """Yield the call of each hook, and after it one that closes each session that the hook has used."""
+    for hook in hooks:
+        sessions: set[Session] = set()
+        token = _hook_sessions.set(sessions)
+        yield partial(hook, *arguments)
+        _hook_sessions.reset(token)
+        for session in list(sessions):
+            proxy_of = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", lambda _: None)
+            yield (proxy_of(session) or session).close
 
 
 def expect_commits(attempt: Attempt) -> None:

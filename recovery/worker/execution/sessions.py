@@ -5,34 +5,35 @@ from __future__ import annotations
 import inspect
 import json
 import math
+import sys
+import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from functools import cache
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 import sqlalchemy as sa
 
 from recovery import handlers
-from recovery.app import FunctionRoutes, Route, SessionFactory, checked_session_factory
+from recovery.app import Around, FunctionRoutes, Route, SessionFactory, checked_session_factory
+from recovery.app_database import TaskSession, is_same_place, task_session
 from recovery.errors import Fenced, InvalidEnvelope, Misconfigured, PayloadCollision
 from recovery.model import states
 from recovery.model.messages import Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
 from recovery.queue.methods import resume_to_finish
-from recovery.storage.backends import backend_of, is_in_memory
+from recovery.storage import sqlalchemy_internals
+from recovery.storage.backends import backend_of
 from recovery.storage.urls import without_secrets
 from recovery.worker.execution.attempt import Attempt, Ending, Interruption
 from recovery.worker.execution.callees import Callee
+from recovery.worker.execution.session_guard import SessionGuard, roll_back_driver
 
 if TYPE_CHECKING:
-    from sqlalchemy.orm import Session, SessionTransaction
-
-OWN_COMMIT: Final = (
-    "a function with session=True must not commit, since the worker commits its changes with its result. Remove "
-    "commit() and begin(), or use flush()"
-)
+    from sqlalchemy.orm import Session
 
 
 def with_sessions(route: Route | FunctionRoutes, default: SessionFactory | None) -> Route | FunctionRoutes:
@@ -61,45 +62,87 @@ def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
             )
 
 
+def own_flask_contexts() -> list[Around]:
+    """If the worker runs inside a Flask context, return an `around` that gives each attempt another.
+
+    Flask-SQLAlchemy has one session for each context, so all slots would share one otherwise.
+    """
+    flask = sys.modules.get("flask")
+    if flask is None or not flask.has_app_context():
+        return []
+    site, shared = flask.current_app._get_current_object(), flask.g._get_current_object()
+
+    def new_context() -> AbstractContextManager[Any]:
+        context = site.app_context()
+        context.g = shared
+        return context  # type: ignore[no-any-return]
+
+    return [new_context]
+
+
 class Sessions:
-    """Gives each attempt a session, and commits or closes it. Any thread may use this."""
+    """Gives each attempt a live session of its own, and commits or closes it. Any thread may use this."""
 
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
         """`ending_of` checks and encodes the result of an attempt."""
         self._queue, self._ending_of = queue, ending_of
         self._checked_engines: WeakSet[sa.Engine] = WeakSet()
+        self._in_use: set[Session] = set()
+        self._lock = threading.Lock()
 
     def call(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
         """Call `function(session)`. For an async function, return the coroutine that does so."""
         if attempt.callee.awaits_steps:
             return self._call_async(attempt, new_session, function)
         session = _checked_kind(new_session(), attempt.callee)
-        try:
-            transaction = self._prepared(session, attempt)
-            with transaction.guarded():
-                result = function(session)
-            transaction.commit(result)
-        finally:
-            attempt.is_running = False
-            getattr(new_session, "remove", session.close)()  # A scoped_session must also forget it.
+        with self._reserved(session, attempt):
+            try:
+                guard = self._prepared(session, attempt)
+                with _joined_by_sends(guard, is_async=False), guard:
+                    result = function(session)
+                self._commit(guard.session(), attempt, result)
+            finally:
+                _close(session, attempt)
+                getattr(new_session, "remove", nullcontext)()  # A scoped_session must also forget it.
         return result
 
     async def _call_async(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
         session = _checked_kind(new_session(), attempt.callee)
-        try:
-            transaction = await session.run_sync(self._prepared, attempt)
-            with transaction.guarded():
-                result = function(session)
-                result = await result if inspect.isawaitable(result) else result
-            await session.run_sync(lambda _: transaction.commit(result))
-        finally:
-            attempt.is_running = False
-            await getattr(new_session, "remove", session.close)()
+        with self._reserved(session.sync_session, attempt):
+            try:
+                guard = await session.run_sync(self._prepared, attempt)
+                with _joined_by_sends(guard, is_async=True), guard:
+                    result = function(session)
+                    result = await result if inspect.isawaitable(result) else result
+                await session.run_sync(lambda _: self._commit(guard.session(), attempt, result))
+            finally:
+                attempt.is_running = False
+                await session.run_sync(_close, attempt)
+                if hasattr(new_session, "remove"):
+                    await new_session.remove()
         return result
 
-    def _prepared(self, session: Session, attempt: Attempt) -> _Transaction:
+    @contextmanager
+    def _reserved(self, session: Session, attempt: Attempt) -> Iterator[None]:
+        with self._lock:
+            if session in self._in_use:
+                raise _unusable(
+                    attempt.callee,
+                    "Another task is using the same session. Pass a factory that makes a new one each time, such as a "
+                    "sessionmaker, or give each attempt a scope of its own with app.around.",
+                )
+            self._in_use.add(session)
+        try:
+            yield
+        finally:
+            self._in_use.remove(session)
+
+    def _prepared(self, session: Session, attempt: Attempt) -> SessionGuard:
         try:
             bind = session.get_bind()
+            if not backend_of(bind).has_one_writer:  # A file has no server that could have restarted.
+                _ping_at_checkout()
+                attempt.session_engine = bind.engine
             if bind.engine not in self._checked_engines:
                 self._check(bind)
                 self._checked_engines.add(bind.engine)
@@ -107,7 +150,8 @@ class Sessions:
             raise _unusable(attempt.callee, "It has no default engine: use sessionmaker(engine).") from None
         except Misconfigured as error:
             raise _unusable(attempt.callee, str(error)) from None
-        return _Transaction(self._queue, attempt, session, bind.engine, self._ending_of)
+        attempt.session_guard = SessionGuard(session, bind.engine, attempt.callee.new_session, attempt.claim.task_id)
+        return attempt.session_guard
 
     def _check(self, bind: sa.Engine | sa.Connection) -> None:
         """Use another connection, so that the session holds none while its function does slow work."""
@@ -124,51 +168,9 @@ class Sessions:
                 )
             self._queue.on(connection)  # This refuses AUTOCOMMIT, and other isolation levels.
 
-
-class _Transaction:
-    """The transaction of one attempt. For an async function, `session` is the Session that its AsyncSession wraps."""
-
-    def __init__(
-        self,
-        queue: Queue,
-        attempt: Attempt,
-        session: Session,
-        engine: sa.Engine,
-        ending_of: Callable[[Attempt, Any], Ending],
-    ) -> None:
-        self._queue, self._attempt, self._session, self._engine = queue, attempt, session, engine
-        self._ending_of, self._has_tried_commit = ending_of, False
-
-    @contextmanager
-    def guarded(self) -> Iterator[None]:
-        """While the function runs, nothing that it does can commit."""
-        with ExitStack() as stack:
-
-            def after_begin(_: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
-                # With Python's sqlite3, a savepoint that came before the first write would commit at its release.
-                if transaction.parent is None and connection.engine is self._engine:
-                    stack.enter_context(backend_of(connection).beginning_before_writes(connection))
-
-            for event, listener in (("after_begin", after_begin), ("before_commit", self._refuse_commit)):
-                sa.event.listen(self._session, event, listener)
-                stack.callback(sa.event.remove, self._session, event, listener)
-            try:
-                yield
-            except Exception:
-                if not self._has_tried_commit:
-                    raise
-        if self._has_tried_commit:  # Whatever the function has made of that error, another attempt would do the same.
-            raise handlers.Failed(OWN_COMMIT, retryable=False)
-
-    def _refuse_commit(self, session: Session) -> None:
-        if not session.in_nested_transaction():
-            self._has_tried_commit = True
-            raise handlers.Failed(OWN_COMMIT, retryable=False)
-
-    def commit(self, result: Any) -> None:
+    def _commit(self, session: Session, attempt: Attempt, result: Any) -> None:
         """Finish the task in the session, and commit. If the attempt was interrupted or is lost, do neither."""
-        attempt = self._attempt
-        self._session.flush()  # The result may have new rows, which get their ids here.
+        session.flush()  # The result may have new rows, which get their ids here.
         attempt.is_running = False
         attempt.notice_timeout()
         if attempt.was_interrupted:
@@ -178,18 +180,23 @@ class _Transaction:
             if ending.pause is not None:
                 raise ending.pause
             assert ending.update is not None
-            self._finish(json.loads(ending.update.result), result.then if isinstance(result, handlers.Finish) else ())
+            then = result.then if isinstance(result, handlers.Finish) else ()
+            self._finish(session, attempt, json.loads(ending.update.result), then)
         except Fenced as error:
             attempt.interruption, attempt.was_interrupted = Interruption("lost", error.reason), True
             return
         except (InvalidEnvelope, PayloadCollision) as refusal:
             raise handlers.Failed(str(refusal), retryable=False) from refusal
-        attempt.has_sent_commit = True
-        self._session.commit()
+        attempt.has_sent_commit, connection = True, session.connection()
+        try:
+            session.commit()
+        finally:
+            if not (connection.closed or connection.in_transaction() or session.get_transaction() is None):
+                roll_back_driver(connection)
 
-    def _finish(self, result: Any, then: Sequence[Message]) -> None:
-        methods, claim = self._queue.on(self._session), self._attempt.claim
-        if self._attempt.has_own_finish:
+    def _finish(self, session: Session, attempt: Attempt, result: Any, then: Sequence[Message]) -> None:
+        methods, claim = self._queue.on(session), attempt.claim
+        if attempt.has_own_finish:
             task = methods.task(claim.task_id)
             if task is not None and (task.state, task.owner, task.fence) == (states.DONE, claim.owner, claim.fence):
                 return
@@ -199,12 +206,43 @@ class _Transaction:
             methods.finish(resume_to_finish(methods, claim), result, then)
 
 
+@contextmanager
+def _joined_by_sends(guard: SessionGuard, *, is_async: bool) -> Iterator[None]:
+    joined = TaskSession(guard.session, is_async)
+    task_session.set(joined)
+    try:
+        yield
+    finally:
+        joined.is_open = False  # Hooks and background tasks have copies of the variable.
+
+
+def _close(session: Session, attempt: Attempt) -> None:
+    guard, attempt.session_guard, attempt.is_running = attempt.session_guard, None, False
+    for each in [session] if guard is None else guard.sessions():
+        try:
+            each.close()
+        except sa.exc.DBAPIError:  # Its connection was lost, and so has nothing to roll back.
+            each.invalidate()
+
+
+@cache
+def _ping_at_checkout() -> None:
+    sa.event.listen(sa.Pool, "checkout", _ping)
+
+
+def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
+    """Do what `pool_pre_ping` does, but only for the engine of a running function's session."""
+    attempt = handlers.current.get()
+    engine = attempt.session_engine if isinstance(attempt, Attempt) else None
+    if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):
+        try:
+            engine.dialect.do_ping(driver)
+        except Exception as error:
+            raise sa.exc.InvalidatePoolError("The connection was lost.") from error  # The pool opens another.
+
+
 def _check_redirected(engine: sa.Engine, test_engine: sa.Engine) -> None:
-    """Compare the URLs, and do not connect: a session that was not redirected leads to the real database."""
-    place, test_place = (
-        (url.get_backend_name(), url.host, url.port, url.database) for url in (engine.url, test_engine.url)
-    )
-    if engine.dialect is not test_engine.dialect and (place != test_place or is_in_memory(engine.url)):
+    if not is_same_place(engine, test_engine):
         raise Misconfigured(
             f"It is on another database ({without_secrets(engine.url)}) than the redirected queue "
             f"({without_secrets(test_engine.url)}). In the test, set: app.session = sessionmaker(test_engine)"

@@ -23,6 +23,9 @@ PAUSES: Final = (60.0, 600.0)
 PUT_OFF_SECONDS: Final = 5.0
 """The least time for which the task of an unknown or paused function is given back."""
 UNKNOWN_NAMES_MAX: Final = 1_000
+FAILED_TASKS_MAX: Final = 10_000
+POSTPONED_SECONDS_MIN: Final = 1.0
+"""With a shorter pause, the worker would claim and release the same task without a rest."""
 
 
 @dataclass
@@ -36,6 +39,38 @@ class QueueHealth:
     reason: str = ""
     is_postponed: bool = False
     running: int = 0
+    successes: int = 0
+    successes_before: dict[str, int] = field(default_factory=dict)
+    """For each task that has failed lately, how many had succeeded by then."""
+
+    def counts_failure(self, claim: Claim) -> bool:
+        """Note a failure. A repeated one says nothing about the queue if another task has succeeded in between.
+
+        If the last one was in another worker, any success here counts.
+        """
+        before = self.successes_before.pop(claim.task_id, 0)
+        self.successes_before[claim.task_id] = self.successes
+        if len(self.successes_before) > FAILED_TASKS_MAX:
+            del self.successes_before[next(iter(self.successes_before))]
+        return claim.attempt == 1 or before == self.successes
+
+
+class Unknowns:
+    """Leaves the tasks that need newer code to other workers. Any thread may use this."""
+
+    def __init__(self) -> None:
+        self._since: dict[str, float] = {}
+
+    def decline(self, claim: Claim, unknown: str, remedy: str, now: float) -> Ending:
+        """In a rolling deploy, a newer worker comes soon. The longer none has come, the longer the task is put off."""
+        if unknown not in self._since:
+            if len(self._since) >= UNKNOWN_NAMES_MAX:
+                self._since.clear()
+            logger.warning(
+                "This worker has no %s in %r, and leaves its tasks to others. %s", unknown, claim.queue, remedy
+            )
+        seconds = min(max(now - self._since.setdefault(unknown, now), PUT_OFF_SECONDS), PAUSES[1])
+        return endings.declined(claim, Declined.UNKNOWN, f"the worker has no {unknown}", seconds)
 
 
 class Slots:
@@ -53,7 +88,7 @@ class Slots:
         callees = {one: Callee(one, timeout_seconds) for one in routes.values()}
         self._functions: dict[str | None, Callee] = {name: callees[one] for name, one in routes.items()}
         self._function_health = {callee: QueueHealth() for callee in callees.values()}
-        self._unknown_since: dict[str, float] = {}
+        self._unknowns = Unknowns()
         self._has_functions = isinstance(route, FunctionRoutes)
         self._default = Callee(
             route if isinstance(route, Route) else Route(route.queues, _no_function), timeout_seconds
@@ -96,36 +131,25 @@ class Slots:
         """Give a slot to a task. Return its ending if it must not run now: no claim can pass over a function."""
         claim, health = attempt.claim, self._health_of(attempt)
         self.free -= 1
-        health.running += 1
         if attempt.callee.name is None:
-            name = claim.function if self._has_functions else None
-            if name is None:
-                return None
-            health.running -= 1
-            remedy = "If it was renamed, add this name to its aliases."
-            return self._decline_unknown(claim, f"function {name!r}", remedy, now)
-        if (parameter := attempt.callee.unknown_parameter(claim)) is not None:
-            health.running -= 1
+            if self._has_functions and claim.function is not None:
+                remedy = "If it was renamed, add this name to its aliases."
+                return self._unknowns.decline(claim, f"function {claim.function!r}", remedy, now)
+        elif (parameter := attempt.callee.unknown_parameter(claim)) is not None:
             remedy = "If it was removed, add it again with a default."
-            return self._decline_unknown(claim, f"parameter {parameter!r} of {attempt.callee.name!r}", remedy, now)
-        if health.paused_until > now or (health.pause_seconds and health.running > 1):
+            return self._unknowns.decline(claim, f"parameter {parameter!r} of {attempt.callee.name!r}", remedy, now)
+        elif health.paused_until > now or (health.pause_seconds and health.running):
             seconds = min(max(health.paused_until - now, PUT_OFF_SECONDS), PAUSES[1])
             reason = f"the worker has paused the function {attempt.callee.name!r}. {health.reason}"
-            health.running -= 1
             return endings.declined(claim, Declined.PAUSED, reason, seconds)
+        health.running += 1
+        attempt.counts_as_running = True
         return None
 
-    def _decline_unknown(self, claim: Claim, unknown: str, remedy: str, now: float) -> Ending:
-        """In a rolling deploy, a newer worker comes soon. The longer none has come, the longer the task is put off."""
-        if unknown not in self._unknown_since:
-            if len(self._unknown_since) == UNKNOWN_NAMES_MAX:
-                self._unknown_since.clear()
-            self._unknown_since[unknown] = now
-            logger.warning(
-                "This worker has no %s in %r, and leaves its tasks to others. %s", unknown, claim.queue, remedy
-            )
-        seconds = min(max(now - self._unknown_since[unknown], PUT_OFF_SECONDS), PAUSES[1])
-        return endings.declined(claim, Declined.UNKNOWN, f"the worker has no {unknown}", seconds)
+    def healths(self) -> dict[tuple[str, str | None], QueueHealth]:
+        """Return the health of each queue and function, by their names."""
+        of_functions = {(self.queues[0], callee.name): health for callee, health in self._function_health.items()}
+        return {(queue, None): health for queue, health in self.health.items()} | of_functions
 
     def _health_of(self, attempt: Attempt) -> QueueHealth:
         return self._function_health.get(attempt.callee) or self.health[attempt.claim.queue]
@@ -133,18 +157,20 @@ class Slots:
     def vacate(self, attempt: Attempt, ending: Ending, now: float, *, counts_failures: bool) -> bool:
         """Free the slot of a task. Return whether that has paused its queue or function, or ended a pause."""
         self.free += 1
-        if ending.update is not None and ending.update.declined is not None:
-            return False
         claim, health = attempt.claim, self._health_of(attempt)
-        health.running -= 1
+        health.running -= attempt.counts_as_running
         if ending.kind is Kind.DONE or ending.kind is Kind.SUSPENDED:
+            health.successes += 1
             return bool(health.failed_ids) and _recover(health, now)
         if ending.pause is not None:
             seconds = endings.POSTPONED_SECONDS if ending.pause.seconds is None else ending.pause.seconds
+            seconds = max(POSTPONED_SECONDS_MIN, seconds)
             if health.is_postponed and health.paused_until > now and health.paused_until + 1 >= now + seconds:
                 return False  # The other slots find out the same.
             return self._pause(attempt, now, seconds, str(ending.pause), is_postponed=True)
-        if ending.kind is not Kind.FAILED or not (counts_failures and self.pause_after):
+        if ending.kind is not Kind.FAILED or not (
+            counts_failures and self.pause_after and health.counts_failure(claim)
+        ):
             return False
         health.failed_ids.add(claim.task_id)
         if len(health.failed_ids) < self.pause_after or health.paused_until > now:

@@ -45,6 +45,7 @@ class Observers:
     on_claim: Callable[[Claim | None], object]
     on_stuck: Stuck | None
     ledger: Ledger | None
+    after_interruption: Callable[[Attempt], object] | None = None
 
     def report_all(self, outcomes: Sequence[Outcome]) -> None:
         """Report the attempts that one transaction has ended."""
@@ -108,6 +109,8 @@ class WorkerState(Lifecycle):
         """What the history says of the tasks that a stop interrupts."""
         self.tasks_left: float = math.inf
         """How many more tasks the worker may claim."""
+        self.limited_queues: set[str] = set()
+        """The queues that had limits when the worker last asked for their tasks."""
         self.rest_until = self.gap_ended_at = -math.inf
         self._checked_at = (self.now(), self.wall_time())
         self._error: Exception | None = None
@@ -152,9 +155,9 @@ class WorkerState(Lifecycle):
         """Whether the worker was told to stop."""
         return self.stopping
 
-    def is_past_grace(self) -> bool:
+    def is_past_grace(self, by_seconds: float = 0.0) -> bool:
         """Whether the handlers that still run must be interrupted."""
-        return self.stopping and time.monotonic() - self.stopping_since >= self._grace_seconds
+        return self.stopping and time.monotonic() - self.stopping_since >= self._grace_seconds + by_seconds
 
     def may_claim(self) -> bool:
         """Whether the worker neither stops nor rests after a gap."""

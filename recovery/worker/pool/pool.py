@@ -7,16 +7,17 @@ import gc
 import math
 import mmap
 import os
+import pickle
 import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from recovery.app import App
 from recovery.errors import Misconfigured, RecoveryError
@@ -30,21 +31,25 @@ from recovery.queue import Queue
 from recovery.queue.queue import database_runtime
 from recovery.storage.forks import is_patched
 from recovery.worker import metrics
-from recovery.worker.execution.attempt import Ending, Kind, Outcome
+from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.failures import with_message
 from recovery.worker.execution.runner import call_hooks
 from recovery.worker.execution.slots import FAILURES_MAX
 from recovery.worker.execution.state import log_outcomes
-from recovery.worker.loop import NO_ANSWER
+from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool import reloading
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
+from recovery.worker.pool.leftovers import kill_programs
 from recovery.worker.pool.processes import REPLACE, Job, Note, Processes
-from recovery.worker.worker import Worker
+from recovery.worker.worker import GEVENT_REMEDY, Worker
 
+R = TypeVar("R")
 OBJECTS_PER_SLOT: Final = 40
 PURGE_SECONDS: Final = 60.0
 RECEIPTS_SECONDS: Final = 3_600.0
+HANDOVER_BYTES: Final = 16_000_000
+"""Pages that are never written take no memory."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,7 +99,8 @@ class Reporter(Protocol):
 class WorkerPool:
     """Runs workers in processes of their own, and ends the attempts of those that die.
 
-    Each process calls the three functions for itself, so the user's code is never imported in the parent.
+    Each process calls these functions for itself, so the user's code is never imported in the parent. A worker process
+    calls `load_app(is_first)` before `open_queue`, because an App may name the database.
     """
 
     def __init__(
@@ -104,8 +110,10 @@ class WorkerPool:
         open_queue: Callable[[], Queue],
         make_handler: Callable[[Queue], Handler | App],
         make_reporter: Callable[[], Reporter],
+        load_app: Callable[[bool], object] = bool,
     ) -> None:
-        self._config, self._open_queue = config, open_queue
+        self._config, self._open_queue, self._load_app = config, open_queue, load_app
+        self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
         self._make_handler, self._make_reporter = make_handler, make_reporter
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
         self._pipe = None if config.metrics_address is None else metrics.AttemptPipe()
@@ -144,15 +152,16 @@ class WorkerPool:
 
     def _run_worker(self, number: int, note: Note) -> int:
         config, reporter = self._config, self._make_reporter()
-        with self._open_queue() as queue:
+        with ExitStack() as stack:
+            try:
+                self._imported(partial(self._load_app, number == 1))
+            except Misconfigured as error:
+                return self._wait_for_fix(error, reporter)
+            queue = stack.enter_context(self._open_queue())
             try:
                 worker = self._new_worker(queue, number)
             except Misconfigured as error:
-                if not config.reload:
-                    raise
-                reporter.load_failed(error)
-                reloading.wait_for_change(error)
-                return REPLACE
+                return self._wait_for_fix(error, reporter)
             worker.ledger, worker.report_batch = Ledger(note), partial(self._report, reporter)
             if self._pipe is not None:
                 self._pipe.announce(worker.slots)
@@ -160,6 +169,10 @@ class WorkerPool:
                 threading.Thread(target=_retire_on_change, args=[worker, reporter], daemon=True).start()
             worker.on_stuck = partial(_kill_process, worker)
             worker.execution_state.tasks_left = config.max_tasks or math.inf
+            if worker.execution_state.slot_count == 1:  # With more, a program may belong to any attempt.
+                worker.after_interruption = partial(_end_programs, worker)
+            if config.max_tasks:
+                stack.enter_context(_handing_over(worker, self._handovers[number - 1]))
             if config.drain and number == 1 and not self._has_begun[0]:
                 self._has_begun[0] = 1
                 reporter.drain_began(queue, worker.queues)
@@ -173,15 +186,28 @@ class WorkerPool:
         state = worker.execution_state
         return REPLACE if state.is_retiring or (state.tasks_left <= 0 and not state.stopping) else 0
 
+    def _wait_for_fix(self, error: Misconfigured, reporter: Reporter) -> int:
+        if not self._config.reload:
+            raise error
+        reporter.load_failed(error)
+        reloading.wait_for_change(error)
+        return REPLACE
+
     def _load(self, queue: Queue) -> Handler | App:
+        handler = self._imported(partial(self._make_handler, queue))
+        if isinstance(handler, App):
+            handler.database.served = queue
+        return handler
+
+    def _imported(self, load: Callable[[], R]) -> R:
         try:
-            handler = self._make_handler(queue)
+            loaded = load()
         finally:  # The import itself may have failed, because gevent has replaced the threads under it.
             _refuse_greenlets()
         if self._config.logs_json:  # Again, because the application may have set up its own logging.
             log_as_json()
         keep_warnings_visible()
-        return handler
+        return loaded
 
     def _owner_of(self, number: int) -> str:
         return f"{self._owner}-{number}" if self._config.concurrency > 1 else self._owner
@@ -238,10 +264,30 @@ class WorkerPool:
 def _refuse_greenlets() -> None:
     if is_patched("threading"):
         raise Misconfigured(
-            "gevent has patched threading, but a worker needs real threads to renew its claims. Call "
-            "monkey.patch_all() only where the web server starts, in a module that the worker does not import, or "
-            "call monkey.patch_all(thread=False, queue=False)."
+            f"gevent has patched threading, but a worker needs real threads to renew its claims. {GEVENT_REMEDY}"
         )
+
+
+@contextmanager
+def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
+    """Let the process that follows after `max_tasks` go on with this one's pauses, and sweep when that is due."""
+    healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
+    if data := note.take():
+        earlier, worker.chores.sweep_at = pickle.loads(data)
+        for name in healths.keys() & earlier.keys():
+            vars(healths[name]).update(vars(earlier[name]), running=0)
+    yield
+    data = pickle.dumps((healths, worker.chores.sweep_at))
+    if worker.execution_state.tasks_left <= 0 and len(data) <= HANDOVER_BYTES:
+        note.write(data)
+
+
+def _end_programs(worker: Worker, attempt: Attempt) -> None:
+    """Kill what an interrupted attempt has left running. The process may rely on it, as on a pool, so replace that."""
+    state = worker.execution_state
+    if not state.stopping and kill_programs(state.now() - attempt.began_at):
+        logger.warning("An interrupted attempt has left programs running. They are killed, and its process replaced.")
+        state.retire()
 
 
 def _kill_process(worker: Worker, *_: object) -> None:
@@ -269,6 +315,8 @@ def purge_job(open_queue: Callable[[], Queue]) -> Job:
     @untraced()
     def purge(_: Note) -> int:
         with open_queue() as queue, suppress(*NO_ANSWER):  # In a minute, it goes on.
+            if queue.runtime.is_service:  # That was not known before the App was imported.
+                return 0
             transactions = database_runtime(queue).transactions
             maintenance.purge_tasks(transactions, queue.settings, lambda _: None, yields=True)
             if time.monotonic() >= receipts_at[0]:

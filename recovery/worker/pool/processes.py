@@ -61,12 +61,16 @@ class Note:
         self.memory[: len(data)] = data
         self.set_length(len(data))
 
+    def read(self) -> bytes:
+        """Return what was noted last."""
+        (length,) = LENGTH.unpack_from(self.memory, self._size_bytes)
+        return self.memory[:length]
+
     def take(self) -> bytes:
         """Return what was noted last, and forget it."""
-        (length,) = LENGTH.unpack_from(self.memory, self._size_bytes)
-        data = self.memory[:length]
+        data = self.read()
         self.set_length(0)
-        self.memory[:length] = bytes(length)
+        self.memory[: len(data)] = bytes(len(data))
         return data
 
 

@@ -45,7 +45,7 @@ def test_17_1_a_call_replaces_all_limits(queue):
 @pytest.mark.parametrize(
     ("field", "value"),
     [
-        *(("rate", rate) for rate in ("0/minute", "5/week", "5", 5, "", "1.5/second", "9" * 1_000_000)),
+        *(("rate", rate) for rate in ("0/minute", "5/week", "5", 5, "", "0.3/day", "9" * 1_000_000)),
         *(("running", running) for running in (0, -1, 10_001, True, "5")),
         ("fair", "yes"),
         ("queue", "q" * 1_000_000),

@@ -175,6 +175,6 @@ def test_9_19_a_worker_whose_app_patches(command, arguments, refusal):
     if refusal:
         assert (worker.returncode, task.state, task.attempts) == (2, "pending", 0), errors
         assert refusal in errors
-        assert "patch_all(thread=False, queue=False)" in errors
+        assert "in a module that no worker imports" in errors
     else:
         assert (worker.returncode, task.state) == (0, "done"), errors

@@ -73,7 +73,7 @@ def doctor(
 
 def _rehearsed(queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None) -> Iterator[Finding]:
     """Yield the open requests that would not simply go on, and print how many there are of each kind."""
-    from recovery.cli.commands.work import load_app  # These are slow to import.
+    from recovery.cli.input.apps import load_app  # These are slow to import.
     from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
 
     outcomes: Counter[str] = Counter()

@@ -1,0 +1,37 @@
+"""Durations as people write them. Rates have the same units."""
+
+from __future__ import annotations
+
+import re
+from fractions import Fraction
+from typing import Final
+
+_UNITS: Final = {
+    1: "s sec secs second seconds",
+    60: "m min mins minute minutes",
+    3_600: "h hr hrs hour hours",
+    86_400: "d day days",
+    604_800: "w wk wks week weeks",
+}
+UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for name in names.split()}
+"""The units of durations and of rates, in lower case."""
+NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]{1,20})?"
+_SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
+
+
+def parse_span(text: str) -> float | None:
+    """Return the seconds of a duration such as `30s`, `5 min` or `1h30m`, or None for any other text."""
+    seconds = exact_span(text)
+    return None if seconds is None else float(seconds)
+
+
+def exact_span(text: str) -> Fraction | None:
+    """Do what `parse_span` does, without rounding. A lone `M` is refused, because it may mean months."""
+    parts = _SPAN_PART.findall(text := text.strip())
+    if (
+        not parts
+        or _SPAN_PART.sub("", text)
+        or any(unit == "M" or unit.lower() not in UNIT_SECONDS for _, unit in parts)
+    ):
+        return None
+    return sum((Fraction(number) * UNIT_SECONDS[unit.lower()] for number, unit in parts), Fraction())

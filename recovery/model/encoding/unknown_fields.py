@@ -1,0 +1,42 @@
+"""Finds the fields of a JSON value that its type has dropped, as when a newer sender has added one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import is_dataclass
+from typing import Any
+
+from recovery.model.encoding.aliases import attribute_names
+from recovery.model.validation import is_text_key
+
+
+def dropped_fields(plain: Any, value: Any) -> Iterator[str]:
+    """Yield the name of each field of `plain` that is missing from `value`, which was read from it."""
+    if getattr(type(value), "__pydantic_root_model__", False):
+        value = value.root
+    if type(plain) is list and isinstance(value, list | tuple):
+        pairs = list(zip(plain, value, strict=False))
+    elif type(plain) is not dict:
+        return
+    elif isinstance(value, dict) and len(value) == len(plain):  # Its keys may have become numbers or dates.
+        pairs = list(zip(plain.values(), value.values(), strict=True)) if value.keys() != plain.keys() else []
+        pairs = pairs or [(item, value[key]) for key, item in plain.items()]
+    elif isinstance(value, dict) or is_dataclass(value) or hasattr(value, "__pydantic_fields_set__"):
+        members = value if isinstance(value, dict) else _attributes(value, plain)
+        yield from (key for key in plain if key not in members and is_field_name(key))
+        pairs = [(item, members[key]) for key, item in plain.items() if key in members]
+    else:
+        return
+    for item, member in pairs:
+        if type(item) in (list, dict):
+            yield from dropped_fields(item, member)
+
+
+def is_field_name(key: object) -> bool:
+    """Whether a key of a payload looks like code, and so may be logged."""
+    return isinstance(key, str) and key.isidentifier() and is_text_key(key)
+
+
+def _attributes(value: Any, keys: dict[str, Any]) -> dict[str, Any]:
+    names = attribute_names(type(value))
+    return {key: getattr(value, names.get(key, key)) for key in keys if hasattr(value, names.get(key, key))}

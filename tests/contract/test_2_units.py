@@ -1,0 +1,50 @@
+"""Rates and durations share their units (clause 2.18)."""
+
+import pytest
+
+from recovery import InvalidEnvelope, Queue
+from tests.plugins.commands import on_sqlite
+
+RATES = {
+    "600/minute": ["600/minute", "600/min", "600/m", "600 / Minute", "600 per minute", "600/MIN", "600 a minute"],
+    "10/second": ["10/s", "10/S", "10/sec", "10 per second", "100/10s", " 10/seconds "],
+    "30/minute": ["0.5/s", "1 every 2 seconds", "150 per 5 min", "2700/1h30m"],
+    "5/hour": ["5/h", "5/hr", "5 an hour"],
+    "2/day": ["2/d", "14/week", "1/12H"],
+}
+
+
+def test_2_18_a_rate_is_stored_in_one_spelling(queue):
+    for stored, spellings in RATES.items():
+        for spelling in spellings:
+            queue.limit("mail", rate=spelling)
+            assert queue.queues()[0].limit.rate == stored, spelling
+    assert queue.access(queue.create_token("shop", sends_to=["mail"], rate="10/s")).rate == "10/second"
+    assert queue.create_webhook("hook", kind="github", to="mail", rate="10/s").rate == "10/second"
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("rate", "words"),
+    [
+        ("10/M", "not M"),
+        ("100/week", "whole number"),
+        ("1/7s", "whole number"),
+        *((rate, "like 600/minute") for rate in ("10", "0/s", "1/0s", "-1/s", "10/month", "2000000/s", "1/s" * 99, 7)),
+    ],
+)
+def test_2_18_a_rate_without_such_a_spelling_is_refused(queue, rate, words):
+    with pytest.raises(InvalidEnvelope, match=words):
+        queue.limit("mail", rate=rate)
+
+
+@on_sqlite
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("1h30m", 5_400), ("1H 30min", 5_400), ("90 Minutes", 5_400), ("1.5h", 5_400), ("2 days", 172_800), ("1M", None)],
+)
+def test_2_18_durations(command, text, seconds):
+    ran = command.run("send", "--as", "me", "--delay", text, "Go.")
+    with Queue.open(command.url) as queue:
+        assert [round(task.available_at - task.received_at) for task in queue.tasks()] == [seconds] * (not ran.code)
+    assert bool(ran.code) == (seconds is None)
