@@ -1,42 +1,71 @@
-"""For `alembic upgrade head` in a checkout. `recovery migrate` runs the revisions without this file.
+"""For Alembic's own command in a checkout. `recovery migrate` runs the revisions without this file.
 
-The URL is that of `-x url=…`, else that of the command. `-x prefix=…` and `-x schema=…` say where the tables are.
+The URL comes from `-x url=…`, else RECOVERY_URL, else `sqlalchemy.url`. Without any, it is the default file.
+`-x prefix=…` and `-x schema=…` say where the tables are.
 """
 
 from __future__ import annotations
 
+import os
 import sys
+import warnings
 from functools import partial
+from typing import Any
 
 import sqlalchemy as sa
 from alembic import context
+from alembic.runtime.migration import MigrationContext
 
+from recovery.storage import schema
 from recovery.storage.backends import backend_of_url, parse_url
 from recovery.storage.backends.postgresql.migrations import exclusively
 from recovery.storage.migrate import tables_for, upgrade
-from recovery.storage.schema import VERSION
 from recovery.storage.settings import url_or_default
 from recovery.storage.upgrades import revisions
+from recovery.storage.urls import without_secrets
 
 extra = context.get_x_argument(as_dictionary=True)
-url = parse_url(url_or_default(extra.get("url")))
+given_url = extra.get("url")
+if given_url is None and not os.environ.get("RECOVERY_URL", "").strip():
+    given_url = context.config.get_main_option("sqlalchemy.url") or None
+url = parse_url(url_or_default(given_url))
 tables = tables_for(backend_of_url(url), extra.get("schema"), extra.get("prefix", ""))
+metadata = schema.tables(tables.prefix).metadata  # Without a schema: `exclusively` puts that on the search path.
 
 
-def run(connection: sa.Connection | None) -> None:
-    """Run Alembic's command in the transaction that is open, or print its statements."""
+def run(connection: sa.Connection | None) -> bool:
+    """Run Alembic's command in the transaction that is open, or print its statements. Return whether it upgrades."""
     migration = context.get_context()
     # Commands such as `alembic current` come here too, and must change nothing.
-    if migration.opts["fn"].__name__ == "upgrade":
-        start = revisions.start_of(connection, tables, migration.get_current_revision())
-        revisions.run(migration, context.script, tables, start, VERSION, partial(print, file=sys.stderr))
-    else:
+    if migration.opts["fn"].__name__ != "upgrade":
         context.run_migrations()
+        return False
+    start = revisions.start_of(connection, tables, migration.get_current_revision())
+    revisions.run(migration, context.script, tables, start, schema.VERSION, partial(print, file=sys.stderr))
+    return True
 
 
-def run_online(connection: sa.Connection) -> None:
-    context.configure(connection, **revisions.options(tables))
-    run(connection)
+def is_compared(_object: Any, name: str | None, kind: str, *_: Any) -> bool:
+    """Leave out an application's tables, and the one index on an expression, which Alembic cannot compare."""
+    return name in metadata.tables if kind == "table" else name != f"ix_{tables.tasks.name}_overdue"
+
+
+def number_revision(_migration: MigrationContext, _revision: Any, scripts: list[Any]) -> None:
+    """Revisions are compared by their numbers, so a new one gets the next."""
+    for script in scripts:
+        script.rev_id = f"{int(context.script.get_current_head() or 0) + 1:04}"
+
+
+def run_online(connection: sa.Connection) -> bool:
+    warnings.filterwarnings("ignore", ".* expression-based index")
+    context.configure(
+        connection,
+        target_metadata=metadata,
+        include_object=is_compared,
+        process_revision_directives=number_revision,
+        **revisions.options(tables),
+    )
+    return run(connection)
 
 
 if context.is_offline_mode():
@@ -47,4 +76,5 @@ if context.is_offline_mode():
     ):
         run(None)
 else:
+    print(f"Database: {without_secrets(url)}", file=sys.stderr)  # noqa: T201
     upgrade(url, tables, run_online)

@@ -37,7 +37,8 @@ NAME_TAKEN: Final = (
     "The database already has a table or index with a name that recovery needs. Choose a table_prefix or, on "
     "PostgreSQL, a schema. Nothing was changed."
 )
-Run = Callable[[sa.Connection], None]
+Run = Callable[[sa.Connection], bool]
+"""Runs a command of Alembic, and returns whether the tables should now match their revision."""
 
 
 def migrate(
@@ -167,12 +168,13 @@ def _all_or_nothing(connection: sa.Connection) -> Iterator[None]:
 
 
 def _up_to(target: str, tables: Tables, report: Callable[[str], object]) -> Run:
-    def run(connection: sa.Connection) -> None:
+    def run(connection: sa.Connection) -> bool:
         stored = stored_revision(connection, tables)
         if (stored or "") < target:
             from recovery.storage.upgrades import revisions
 
             revisions.upgrade(connection, tables, stored, target, report)
+        return True
 
     return run
 
@@ -182,9 +184,9 @@ def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
         exclusively(connection.exec_driver_sql, connection.dialect.name, tables.schema, tables.version.name),
         _naming_a_split(connection, tables),
     ):
-        run(connection)
+        is_upgrade = run(connection)
         revision = stored_revision(connection, tables) or ""
-        if revision >= VERSION:  # An upgrade to a named revision may stop before.
+        if is_upgrade and revision >= VERSION:  # An upgrade to a named revision may stop before.
             check_schema(connection, tables)
             if missing := missing_columns(connection, tables):
                 raise SchemaMismatch(f"The tables lack {missing[0]}, and cannot be upgraded. Restore a backup.")

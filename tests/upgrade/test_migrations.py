@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -16,7 +17,7 @@ import sqlalchemy as sa
 
 from recovery import Misconfigured, Queue, ReadOnly, SchemaMismatch, migrate, open_engine
 from recovery.storage.migrate import migration_sql
-from recovery.storage.schema import tables
+from recovery.storage.schema import VERSION, tables
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.upgrade import samples
@@ -95,6 +96,46 @@ def test_9_1_alembic_upgrade_head(engine, empty_url, migrated_catalog):
     alembic("-x", f"url={empty_url}", "upgrade", "head")
     alembic("upgrade", "head", RECOVERY_URL=empty_url)
     assert catalog(engine) == migrated_catalog
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    """Runs Alembic with a copy of `alembic.ini` and of the revisions, and returns the process."""
+    shutil.copytree(ROOT / "migrations", tmp_path / "migrations")
+
+    def run_alembic(*arguments, ini="", **environment):
+        (tmp_path / "alembic.ini").write_text((ROOT / "alembic.ini").read_text() + ini)
+        environment = {**os.environ, "RECOVERY_URL": "", "XDG_DATA_HOME": str(tmp_path), **environment}
+        command = [sys.executable, "-m", "alembic", *arguments]
+        return subprocess.run(command, cwd=tmp_path, env=environment, check=False, capture_output=True, text=True)
+
+    return run_alembic
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("chosen", ["x.db", "variable.db", "ini.db", "recovery.db"])
+def test_9_13_alembic_names_the_database_that_it_chooses(checkout, tmp_path, chosen):
+    arguments = ["-x", "url=sqlite:///x.db"] if chosen == "x.db" else []
+    variable = "sqlite:///variable.db" if chosen in ("x.db", "variable.db") else ""
+    ini = "" if chosen == "recovery.db" else "sqlalchemy.url = sqlite:///ini.db\n"
+    ended = checkout(*arguments, "upgrade", "head", ini=ini, RECOVERY_URL=variable)
+    assert (ended.returncode, ended.stdout, [file.name for file in tmp_path.rglob("*.db")]) == (0, "", [chosen])
+    assert re.search(f"^Database: sqlite:///.*{chosen}$", ended.stderr, re.MULTILINE)
+
+
+@pytest.mark.slow
+def test_9_13_alembic_checks_and_drafts_revisions(checkout, tmp_path, engine, empty_url):
+    """Beside a table of the application, and with a schema and a prefix."""
+    where = ("-x", f"url={empty_url}", "-x", "prefix=our_", "-x", "schema=jobs")
+    run(engine, "CREATE TABLE orders (id integer)")
+    assert (sa.make_url(empty_url).password or "none") not in checkout(*where, "upgrade", "head").stderr
+    checked = checkout(*where, "check")
+    assert (checked.returncode, len(checked.stderr.splitlines())) == (0, 1), checked.stderr
+    run(engine, f"ALTER TABLE {'jobs.' * (engine.name == 'postgresql')}our_tasks DROP COLUMN burst_at")
+    assert "burst_at" in checkout(*where, "check").stdout
+    assert checkout(*where, "revision", "--autogenerate", "-m", "again").returncode == 0
+    draft = (tmp_path / f"migrations/versions/{int(VERSION) + 1:04}_again.py").read_text()
+    assert re.findall(r"op\.(?!get_context)(\w+)\('(\w+)'", draft) == [("add_column", "our_tasks")]
 
 
 @pytest.mark.slow
