@@ -23,6 +23,7 @@ LONGEST = (
     "test_faults.py",
     "test_bench.py",
     "test_long_paths.py",
+    "test_repositories.py",
     "test_installed.py",
     "test_container.py",
     "test_settings.py",

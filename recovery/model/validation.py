@@ -154,6 +154,8 @@ def _check_json(value: object, field: str, bytes_max: int) -> bool:
             elif type(item) not in _JSON_TYPES and is_model(item):
                 return True
             members.extend(_checked_members(item, field))
+            if type(item) is dict:
+                characters += sum(map(len, item))
             if count + len(members) > JSON_VALUES_MAX:
                 raise _refusal(field, f"must have at most {JSON_VALUES_MAX} values", JSON_VALUES_MAX)
         if characters > bytes_max:

@@ -244,7 +244,7 @@ class _Survey(Repository):
         is_warning = journal.c.kind == sa.literal_column(f"'{WARNING}'")
         is_recent = is_warning & (journal.c.ended_at >= self.now - 3_600 * BAD_END_HOURS)
         warnings = sa.select(journal.c.number, journal.c.subject).where(is_recent)
-        rows = self.execute(warnings.order_by(journal.c.ended_at.desc())).all()
+        rows = self.execute(warnings.order_by(journal.c.ended_at.desc(), journal.c.number)).all()
         for kind, what in STEP_WARNINGS.items():
             numbers = list(
                 dict.fromkeys(row.number for row in rows if (row.subject == Note.LATE) == (kind == kinds.ONCE_LATE))
@@ -356,7 +356,7 @@ class _Survey(Repository):
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == table.c.number).label("task_id")
         last_error = table.c.last_error if last_error is None else last_error.label("last_error")
         examples = sa.select(task_id, table.c.number, table.c.state, last_error).where(condition)
-        rows = self.execute(examples.order_by(order).limit(EXAMPLES_MAX)).all()
+        rows = self.execute(examples.order_by(order, table.c.number).limit(EXAMPLES_MAX)).all()
         if not rows:
             return None
         error = rows[0].last_error

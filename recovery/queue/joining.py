@@ -15,7 +15,7 @@ from recovery.queue.methods import Methods
 from recovery.storage.backends import backend_of, is_in_memory
 from recovery.storage.database import check_schema, stored_revision
 from recovery.storage.log import warn_once
-from recovery.storage.sessions import is_instance, savepoints_of
+from recovery.storage.sessions import check_same_session, is_instance, savepoints_of, session_of
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions
 from recovery.storage.urls import without_secrets
@@ -95,11 +95,12 @@ class AsyncJoined(AsyncMethods):
     def __init__(self, bind: Any, open_queue: Callable[[], Awaitable[Any]]) -> None:
         if not is_async(bind):
             raise Misconfigured("AsyncQueue.on() takes an AsyncConnection or AsyncSession. Otherwise, use a Queue.")
-        self._bind = bind() if is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session") else bind
+        self._scope, self._bind = bind, session_of(bind)
         self._open_queue = open_queue
         self._methods: Methods | None = None
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
+        check_same_session(self._scope, self._bind)
         if self._methods is None:
             queue = await self._open_queue()
             self._methods = await self._bind.run_sync(queue.on)

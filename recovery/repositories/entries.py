@@ -171,5 +171,6 @@ class JournalEntryRepository(Repository):
     def of_message(self, number: int) -> list[TimedEntryRow]:
         """Return the attempts at a task and at its delivery, oldest first."""
         journal = self.tables.journal
-        attempts = sa.select(journal).where(journal.c.number == number).order_by(journal.c.claimed_at, journal.c.fence)
+        order = (journal.c.claimed_at, journal.c.fence, journal.c.subject)
+        attempts = sa.select(journal).where(journal.c.number == number).order_by(*order)
         return self.fetch(TimedEntryRow, attempts)

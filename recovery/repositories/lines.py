@@ -12,8 +12,8 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json, retried_task_id
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage
-from recovery.model.options import DEBOUNCE, REPLACE, SKIP, UNIQUE
-from recovery.repositories.base import Repository
+from recovery.model.options import DEBOUNCE, DEBOUNCE_DELAYS_MAX, REPLACE, SKIP, UNIQUE
+from recovery.repositories.base import Repository, first_by
 from recovery.repositories.entries import TASK
 from recovery.repositories.keys import Holders, KeyRepository, blocked_tasks, name_of
 from recovery.repositories.replies import ReplyRepository
@@ -99,7 +99,7 @@ class LineRepository(Repository):
                 starts[number] = Start(states.CANCELLED, reason)
                 continue
             replaced = [blocked.pop(task.number) for task in _replaced_by(message, blocked)]
-            if message.if_open == DEBOUNCE and holder is not None and self._try_to_replace(holder):
+            if message.if_open == DEBOUNCE and holder is not None and self._try_to_replace(holder, message, now):
                 replaced.append(holder)
                 holders[name] = number
             cancelled += [(task, states.REPLACED_BY + message.task_id) for task in replaced]
@@ -116,14 +116,18 @@ class LineRepository(Repository):
         """Lock as many of the sender's blocked tasks as these values of `if_open` need."""
         if modes <= {None}:
             return []
+        if modes <= {None, DEBOUNCE}:
+            return self.fetch(OpenRow, _blocked_since_debounce(self.tables), **own)
         only_first = modes.isdisjoint({REPLACE, DEBOUNCE})
         rows = self.fetch(OpenRow, _blocked_of_sender(self.tables, only_first=only_first), **own)
         if rows and only_first:
             rows += self.fetch(OpenRow, _last_blocked_of_sender(self.tables), **own)
         return rows
 
-    def _try_to_replace(self, holder: OpenTask) -> bool:
+    def _try_to_replace(self, holder: OpenTask, message: NewMessage, now: float) -> bool:
         """Lock a holder that has never begun. If somebody has locked it, it is being claimed or ended."""
+        if holder.burst_at is not None and now > holder.burst_at + DEBOUNCE_DELAYS_MAX * message.delay:
+            return False  # Senders that overlap would keep it locked, and every claim would skip it.
         if holder.is_retry or holder.row is None:
             return not holder.is_retry
         return bool(self.fetch(NumberedRow, _lock_unbegun(self.tables), holder=holder.number))
@@ -203,3 +207,15 @@ def _blocked_of_sender(tables: Tables, *, only_first: bool) -> sa.Select[Any]:
 def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
     last_first = (tables.tasks.c.key.desc(), tables.tasks.c.number.desc())
     return _blocked_of_sender(tables, only_first=True).order_by(None).order_by(*last_first)
+
+
+@cache
+def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
+    """The sender's last debounced task has replaced those before it. PostgreSQL may still have their index entries."""
+    tasks, rows = tables.tasks, _blocked_of_sender(tables, only_first=False)
+    last = tasks.alias("last")
+    sender = sa.select(tables.inbox.c.sender).where(tables.inbox.c.number == last.c.number).scalar_subquery()
+    debounced = blocked_tasks(last, sa.bindparam("queue"), sa.bindparam("key")).order_by(None)
+    debounced = debounced.where(last.c.burst_at.is_not(None), sender == sa.bindparam("sender"))
+    start = first_by(debounced, last.c.key.desc(), last.c.number.desc()).scalar_subquery()
+    return rows.where(tasks.c.number >= sa.func.coalesce(start, 0))

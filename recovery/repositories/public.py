@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias, TypeVar
 
-import sqlalchemy as sa
-
 from recovery.errors import Misconfigured
 from recovery.repositories.unit import Unit
-from recovery.storage.sessions import Bind, savepoints_of
+from recovery.storage.sessions import Bind, current_savepoints, is_session
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions
 
@@ -52,34 +50,45 @@ class Units:
             row_lock_seconds=row_lock_seconds,
         )
 
-    def write_item(self, work: BatchWork[T, R], item: T) -> R:
-        """Run work for one item. A queue may add the items of other threads."""
+    def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
+        """Run work for one item. A queue may add the items of other threads.
+
+        Unless the work `searches`, a caller's transaction saves the two statements that set up the planner.
+        """
         together: WriteTogether[R] | None = self._together
         if together is not None:
             return together(work, item)
-        return self.write(lambda unit: work(unit, [item]), repeatable=True)[0]
+        return self.write(lambda unit: work(unit, [item]), by_index=searches)[0]
 
 
 class PublicRepository:
     """Works in your transaction, under the rules of `Queue.on`: each call has a savepoint, and none commits."""
 
+    _queue_units: Units | None = None
+    _savepoints: Savepoints | None = None
+
     def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
-        """Use a Connection or Session, and begin a transaction if it has none.
+        """Use a Connection, Session or scoped_session. Each call joins its current transaction, or begins one.
 
         To share a queue's settings, pass `queue.settings`.
         """
         if not isinstance(settings, Settings | None):
             raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
-        if isinstance(connection, sa.Connection) and not connection.in_transaction():
-            connection.begin()
-        savepoints = savepoints_of(connection, Settings() if settings is None else settings)
         self.connection = connection
-        self.settings = savepoints.settings
-        self._units = Units(savepoints, self.settings)
+        self.settings = Settings() if settings is None else settings
+        if not is_session(connection):  # A session may not be usable yet, and would keep a connection.
+            self.settings = self._units.settings
+
+    @property
+    def _units(self) -> Units:
+        if self._queue_units is not None:
+            return self._queue_units
+        self._savepoints = savepoints = current_savepoints(self.connection, self.settings, self._savepoints)
+        return Units(savepoints, savepoints.settings)
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
     """Return a repository that has no connection of its own, and works in the units of a queue or a receiver."""
     repository = kind.__new__(kind)
-    repository.settings, repository._units = units.settings, units
+    repository.settings, repository._queue_units = units.settings, units
     return repository

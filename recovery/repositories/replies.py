@@ -367,7 +367,6 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
     reply = [rows.c[name] for name in ("number", "available_at", "recipient", "fence", "attempts", "result")]
     message = [inbox.c[name] for name in OF_MESSAGE]
     others = (
-        sa.literal_column("''", sa.Text).label("queue"),
         rows.c.priority,
         rows.c.table_id,
         tasks.c.state.label("status"),

@@ -143,7 +143,11 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 
 @cache
 def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str]) -> sa.Executable:
-    """The times are those of `NewMessage.times`. The clock is read after the wait for another sender."""
+    """The times are those of `NewMessage.times`. The clock is read after the wait for another sender.
+
+    If a purge has just deleted this message, the statement's snapshot still has it, and also the old first fence. The
+    task is then left to a new statement.
+    """
 
     def parameters(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
         return {name: sa.bindparam(f"new_{name}", type_=table.c[name].type) for name in names}
@@ -151,14 +155,16 @@ def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str])
     def seconds(name: str) -> sa.ColumnElement[float]:
         return sa.bindparam(name, type_=sa.Double)
 
-    insert = postgresql.insert(tables.inbox).values(parameters(tables.inbox, inbox_names))
-    insert = insert.on_conflict_do_nothing(index_elements=["task_id"])
+    message = parameters(tables.inbox, inbox_names)
+    insert = postgresql.insert(tables.inbox).values(message).on_conflict_do_nothing(index_elements=["task_id"])
     new = insert.returning(tables.inbox.c.number, NOW.label("now")).cte("message")
     available_at = sa.func.greatest(new.c.now + seconds("delay"), seconds("run_at"), type_=sa.Double)
     deadline = sa.func.coalesce(seconds("until"), available_at + seconds("expires_in"))
     values = parameters(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
     values |= {"received_at": new.c.now, "available_at": available_at, "deadline": deadline}
-    in_time = sa.select(*values.values()).where(deadline > available_at)
+    old = tables.inbox.alias("old")
+    purged = sa.select(old.c.number).where(old.c.task_id == message["task_id"]).scalar_subquery()
+    in_time = sa.select(*values.values()).where(deadline > available_at, purged.is_(None))
     task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(ONE).cte("task")
     return built_once(sa.select(new, sa.exists().select_from(task).label("has_task")))
 

@@ -58,11 +58,8 @@ class WorkerRepository(Repository):
         """Return the workers of the last hour, by name."""
         workers, tasks, inbox = self.tables.workers, self.tables.tasks, self.tables.inbox
         running = is_running(tasks) & (tasks.c.lease_until > NOW_ONCE)
-        claimed = (
-            sa.select(tasks.c.number, tasks.c.owner, inbox.c.task_id)
-            .join(inbox, inbox.c.number == tasks.c.number)
-            .where(running)
-        )
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).label("task_id")  # See `is_any`.
+        claimed = sa.select(tasks.c.number, tasks.c.owner, task_id).where(running)
         claims = defaultdict(list)
         for row in sorted(self.execute(claimed), key=lambda row: row.number):  # SQLite would sort by reading all tasks.
             claims[row.owner].append(row.task_id)

@@ -31,26 +31,59 @@ def has_uncommitted_writes(session: Session) -> bool:
     return (transaction := session.get_transaction()) is not None and transaction in _written_in
 
 
+def is_session(bind: object) -> bool:
+    """Whether this is a Session or a scoped_session."""
+    return is_instance(bind, "sqlalchemy.orm", "Session", "scoped_session")
+
+
 def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
     """Return what runs work in the transaction of a connection or a session. Raises Misconfigured."""
-    if is_instance(bind, "sqlalchemy.orm", "scoped_session"):
-        bind = bind()
-    return (SessionSavepoints if is_instance(bind, "sqlalchemy.orm", "Session") else Savepoints)(bind, settings)
+    return (SessionSavepoints if is_session(bind) else Savepoints)(bind, settings)
+
+
+def current_savepoints(bind: Any, settings: Settings, last: Savepoints | None) -> Savepoints:
+    """The same, but begin a transaction if there is none. `last` is reused if it belongs to the current one."""
+    connection = _connection_of(bind) if is_session(bind) else bind
+    if isinstance(connection, sa.Connection):
+        if connection.closed:
+            raise Misconfigured("The connection of this repository is closed. Make a new one with an open connection.")
+        transaction = connection.get_transaction() or connection.begin()
+        if last is not None and last.transaction is transaction:
+            return last
+    return savepoints_of(bind, settings)
+
+
+def _connection_of(session: Session | scoped_session[Any]) -> sa.Connection:
+    try:
+        return session.connection()
+    except sa.exc.UnboundExecutionError as error:
+        raise Misconfigured(
+            "The session has no default engine. Give on() the connection to the queue's database: "
+            'session.connection(bind_arguments={"bind": engine})'
+        ) from error
+
+
+def session_of(bind: Any) -> Any:
+    """Return the session that a scoped session stands for right now, or else `bind` itself."""
+    is_async_scoped = is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session")
+    return bind() if is_async_scoped or is_instance(bind, "sqlalchemy.orm", "scoped_session") else bind
+
+
+def check_same_session(bind: Any, session: object) -> None:
+    """Raise Misconfigured if a scoped session now stands for another session, whose commit would not store our work."""
+    if session_of(bind) is not session:
+        raise Misconfigured(
+            "queue.on() was called for the session of another thread or request. Call it again each time you use it."
+        )
 
 
 class SessionSavepoints(Savepoints):
     """Runs work on the connection of a session. Like a query, this begins the session's transaction if need be."""
 
-    def __init__(self, session: Session, settings: Settings) -> None:
-        self._session = session
-        try:
-            connection = session.connection()
-        except sa.exc.UnboundExecutionError as error:
-            raise Misconfigured(
-                "The session has no default engine. Give on() the connection to the queue's database: "
-                'session.connection(bind_arguments={"bind": engine})'
-            ) from error
-        super().__init__(connection, settings)
+    def __init__(self, session: Session | scoped_session[Any], settings: Settings) -> None:
+        self._bind = session
+        self._session: Session = session_of(session)
+        super().__init__(_connection_of(self._session), settings)
 
     def write(self, work: Work[R], **options: Any) -> R:
         def announced(connection: sa.Connection) -> R:
@@ -62,6 +95,7 @@ class SessionSavepoints(Savepoints):
 
     def _guarded(self, work: Callable[[], R]) -> R:
         def in_session() -> R:
+            check_same_session(self._bind, self._session)
             self._session.connection()  # Only now does a session send the SAVEPOINT of its own `begin_nested`.
             return work()
 

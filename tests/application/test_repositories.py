@@ -1,9 +1,11 @@
 """The repositories that `recovery` exports."""
 
 import inspect
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 import recovery.repositories
 from recovery import (
@@ -11,6 +13,7 @@ from recovery import (
     Fenced,
     InboxRepository,
     JournalRepository,
+    Misconfigured,
     OutboxRepository,
     PayloadCollision,
     Queue,
@@ -18,6 +21,7 @@ from recovery import (
     TaskRepository,
 )
 from recovery.testing import run_claimable
+from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import AUTH, envelope
 from tests.plugins.steps import app_of
 
@@ -105,3 +109,69 @@ def test_the_repositories_cancel_a_request_and_tell_its_history_as_a_queue_does(
         tasks.retry(first)
         histories = {task.task_id: journal.of(task.task_id) for task in tasks.tasks()}
     assert histories == {task.task_id: list(queue.explain(task.task_id).timeline) for task in queue.tasks()}
+
+
+@pytest.mark.parametrize("make", [sa.Engine.connect, Session, lambda engine: scoped_session(sessionmaker(engine))])
+def test_9_21_a_repository_follows_the_transactions_of_its_connection(queue, plain_engine, make):
+    bind = make(plain_engine)
+    inbox = InboxRepository(bind, queue.settings)
+    for name, end in (("a", bind.commit), ("b", bind.rollback), ("c", bind.commit)):
+        inbox.receive(envelope(name), AUTH)
+        end()
+    bind.close()
+    assert [task.message_id for task in queue.tasks()] == ["c", "a"]
+
+
+def test_9_21_a_repository_on_a_scoped_session_joins_the_session_of_each_thread(queue, plain_engine):
+    """Making it takes no connection. What `on` returns belongs to one transaction, and says so."""
+    session = scoped_session(sessionmaker(plain_engine))
+    inbox = InboxRepository(session, queue.settings)
+    assert not session.registry.has()
+    joined = queue.on(session)
+
+    def request(number):
+        with pytest.raises(Misconfigured, match="another thread or request"):
+            joined.receive(envelope("lost"), AUTH)
+        inbox.receive(envelope(str(number)), AUTH)
+        if number % 2:
+            session.commit()
+        session.remove()
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(request, range(6)))
+    session.remove()
+    assert sorted(task.message_id for task in queue.tasks()) == ["1", "3", "5"]
+
+
+def test_9_21_a_closed_connection_is_refused(queue, plain_engine):
+    with plain_engine.begin() as connection:
+        tasks = TaskRepository(connection, queue.settings)
+    with pytest.raises(Misconfigured, match="is closed"):
+        tasks.claim("w")
+
+
+@only_postgresql
+@pytest.mark.parametrize("scope", ["", "LOCAL"])
+def test_9_18_a_claim_has_no_jit_and_leaves_the_callers_settings(queue, plain_engine, scope):
+    """Also after an error, and if the caller changes them between two calls."""
+    names = "SELECT current_setting('jit'), current_setting('enable_seqscan'), current_setting('plan_cache_mode')"
+    during = set()
+
+    @sa.event.listens_for(plain_engine, "before_cursor_execute")
+    def look(_connection, cursor, statement, *_):
+        if "SKIP LOCKED" in statement:
+            during.add(cursor.connection.execute(names).fetchone())
+
+    queue.receive(envelope(), AUTH)
+    with plain_engine.connect() as connection:
+        tasks = TaskRepository(connection, queue.settings)
+        claim = tasks.claim("w")
+        assert connection.exec_driver_sql(names).one() == ("on", "on", "auto")
+        connection.exec_driver_sql(f"SET {scope} plan_cache_mode = force_custom_plan")
+        tasks.release(claim)
+        with pytest.raises(Fenced):
+            tasks.renew(claim)
+        assert connection.exec_driver_sql(names).one() == ("on", "on", "force_custom_plan")
+        connection.commit()
+        assert connection.exec_driver_sql(names).one() == ("on", "on", "auto" if scope else "force_custom_plan")
+    assert during == {("off", "off", "force_generic_plan")}

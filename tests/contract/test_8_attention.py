@@ -159,3 +159,18 @@ def test_show_ends_with_the_latest_retry(queue, run):
     assert run("recovery show default-0").splitlines()[-1] == f"Now: done, as task {latest[:12]}."
     story = json.loads(run("recovery show default-0 --json"))
     assert (story["task_id"], story["latest_retry"]["task"]["result"]) == (first, 42)
+
+
+def test_8_14_ties_are_in_order_of_receipt(open_queue):
+    queue = open_queue(principal="shop")
+    task_ids = [queue.send("default", {}).task_id for _ in range(12)]
+    for claim in reversed(queue.claim_batch("w", 12)):
+        queue.fail(claim, "no", retryable=False)
+    assert queue.overview().attention[0].task_ids == tuple(task_ids[:10])
+
+
+def test_8_14_tokens_of_one_name_and_moment_are_listed_by_id(queue):
+    for _ in range(8):
+        queue.create_token("ann", operates=True)
+    token_ids = [access.token_id for access in queue.tokens()]
+    assert token_ids == sorted(token_ids)

@@ -23,6 +23,7 @@ from recovery.repositories.unit import Unit
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.plugins.queues import through_repositories
 from tests.upgrade.samples import run_script
 
 SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
@@ -136,12 +137,13 @@ def add(url, crowds, times):
 class Meter:
     """Counts what the statements of an engine cost, without the listeners that would change how they are run."""
 
-    def __init__(self, engine):
+    def __init__(self, *engines):
         self.costs, self.plans = {}, {}
         self._cost, self._plans = 0, []
-        self._slack = 300 if engine.dialect.name == "sqlite" else 12
-        sa.event.listen(engine.pool, "connect", self._watch)
-        engine.dispose()
+        self._slack = 300 if engines[0].dialect.name == "sqlite" else 12
+        for engine in engines:
+            sa.event.listen(engine.pool, "connect", self._watch)
+            engine.dispose()
 
     def _watch(self, driver, _record):
         if hasattr(driver, "set_progress_handler"):
@@ -168,12 +170,11 @@ class Meter:
         self.costs[name], self.plans[name] = self._cost, max(self._plans, default=(0, ""))[1]
         return answer
 
-    def check(self, before, *contents):
-        """No call has doubled its cost. The slack is for those that cost next to nothing."""
+    def check(self, before, *contents, factor=2):
+        """No call costs over `factor` times as much as before. The slack is for those that cost next to nothing."""
         assert sum(before.values()) > 0
-        grown = {
-            name: (before[name], cost) for name, cost in self.costs.items() if cost > 2 * before[name] + self._slack
-        }
+        limits = {name: factor * before[name] + self._slack for name in self.costs}
+        grown = {name: (before[name], cost) for name, cost in self.costs.items() if cost > limits[name]}
         assert not grown, "\n\n".join([str(grown), *map(str, contents), *(self.plans[name] for name in grown)])
 
 
@@ -264,11 +265,16 @@ def without_autovacuum(url):
         )
 
 
-def check_growth(url, seed, clock, seconds):
+def check_growth(url, seed, clock, seconds, plain_engine=None):
+    """With `plain_engine`, the calls go through the repositories."""
     crowds, statistics = crowds_of(seed), STATISTICS[seed % len(STATISTICS)]
     without_autovacuum(url)
     with Queue.open(url, principal="me", backoff=2, delivery_backoff=2, clock=clock) as queue:
-        measure = Meter(queue.engine)
+        engines = [queue.engine]
+        if plain_engine is not None:
+            engines.append(plain_engine)
+            through_repositories(queue, plain_engine)
+        measure = Meter(*engines)
 
         def call_everything(name):
             seconds[0] += 60
@@ -288,7 +294,8 @@ def check_growth(url, seed, clock, seconds):
             if statistics == when:
                 with queue.engine.begin() as connection:  # What it stores depends on the version of SQLite.
                     connection.exec_driver_sql("ANALYZE")
-                queue.engine.dispose()  # SQLite reads statistics when it connects.
+                for engine in engines:
+                    engine.dispose()  # SQLite reads statistics when it connects.
 
         queue.send_all([Message("other", {}) for _ in range(seed % 5)])
         analyse("early")
@@ -314,6 +321,12 @@ def test_9_20_no_call_grows_with_the_tables(database_url, clock, seconds, monkey
     if seed // 3 % 2:
         monkeypatch.setenv(SHORT_PATHS_VARIABLE, "off")
     check_growth(database_url, seed, clock, seconds)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(int(os.environ.get(SEEDS_VARIABLE, "4"))))
+def test_9_20_no_call_of_a_repository_grows(database_url, clock, seconds, plain_engine, seed):
+    check_growth(database_url, seed, clock, seconds, plain_engine)
 
 
 @pytest.mark.slow
@@ -366,3 +379,52 @@ def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypa
                 assert measure("claim_reply", queue.claim_reply, "d")
             costs.append(dict(measure.costs))
         measure.check(costs[0], *crowds)
+
+
+@only_postgresql
+@pytest.mark.parametrize("priority", [0, 5])
+def test_9_20_a_queue_that_others_have_emptied_is_not_read_at_each_claim(database_url, seconds, plain_engine, priority):
+    """Its dead rows have the priority of the busy queue, or a higher one. For those, only index pages are read."""
+    without_autovacuum(database_url)
+    with Queue.open(database_url, principal="me") as queue, plain_engine.connect() as report:
+        report.execution_options(isolation_level="REPEATABLE READ").exec_driver_sql("SELECT 1 FROM tasks")
+        add(database_url, [Crowd("pending", "'a'", str(priority))], 10)
+        run_script(database_url, "UPDATE tasks SET state = 'done', ended_at = 1;")
+        queue.send_all([Message("b", {}) for _ in range(110)])
+        measure = Meter(queue.engine)
+        for name, limit in (("warm up", 99), ("from the start", 1), ("from the bookmark", 1)):
+            assert len(measure(name, queue.claim_batch, "w", limit, ["a", "b"])) == limit
+    assert measure.costs["from the bookmark"] < measure.costs["from the start"] * 0.6
+
+
+@only_postgresql
+def test_9_20_a_debounced_burst_does_not_read_what_it_has_replaced(database_url, clock, plain_engine):
+    """Behind a running task, and in one transaction, so that PostgreSQL keeps the index entries of all of them."""
+    with Queue.open(database_url, principal="me", clock=clock) as queue, plain_engine.begin() as connection:
+        queue.send("a", {}, key="k")
+        assert queue.claim("w", ["a"])
+        for _ in range(30):
+            queue.on(connection).send("a", {}, key="k", if_open="debounce", delay=60)
+        entries_read = "SELECT pg_stat_get_xact_tuples_returned('ix_tasks_blocked'::regclass)"
+        assert 0 < connection.exec_driver_sql(entries_read).scalar() <= 3 * 30
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("statistics", ["early", "fresh", "missing"])
+def test_8_14_the_overview_grows_no_faster_than_what_it_counts(database_url, clock, seconds, statistics):
+    """Each recipient has collected replies, and has more that have stalled."""
+    without_autovacuum(database_url)
+    with Queue.open(database_url, principal="me", clock=clock) as queue:
+        measure, costs = Meter(queue.engine), []
+        for times, recipients in ((1, 3), (30, 8), (270, 80)):
+            name = f"'r' || (n % {recipients})"
+            crowds = [Crowd("failed", "'a'", "0", reply=state, recipient=name, rows=8) for state in ("sent", "pending")]
+            add(database_url, [*crowds, Crowd("running", "'a'", "0", rows=2)], times)
+            if statistics == "fresh" or (statistics == "early" and times == 1):
+                run_script(database_url, "ANALYZE;")
+                queue.engine.dispose()
+            seconds[0] += 60
+            queue.send("a", {})
+            assert measure("overview", queue.overview).attention
+            costs.append(dict(measure.costs))
+        measure.check(costs[1], factor=12)

@@ -79,3 +79,25 @@ def test_9_5_an_interrupted_call_holds_no_lock(engine, open_queue, clock):
             queue.receive(envelope(), AUTH)
         assert not open_queue(busy_seconds=1).receive(envelope(), AUTH).duplicate
     assert kept
+
+
+@pytest.mark.parametrize("where", ["the driver", "SQLAlchemy", "a transaction of the caller"])
+def test_9_5_an_ordinary_exception_of_a_signal_handler_is_raised_as_it_is(queue, plain_engine, monkeypatch, where):
+    """Such as that of a timeout, while the parameters of a statement are prepared."""
+
+    def interrupt(*_, **__):
+        monkeypatch.undo()
+        raise LookupError("mine")
+
+    for number in range(2):
+        queue.receive(envelope(str(number)), AUTH)
+    with plain_engine.begin() as connection:
+        methods = queue.on(connection) if where == "a transaction of the caller" else queue
+        if where == "the driver":
+            monkeypatch.setattr("recovery.storage.backends.compiled.Compiled.values", interrupt)
+        else:
+            sa.event.listen(queue.engine, "before_execute", lambda *_: None)
+            monkeypatch.setattr(sa.sql.compiler.SQLCompiler, "construct_params", interrupt)
+        with pytest.raises(LookupError, match="mine"):
+            methods.receive(envelope(), AUTH)
+    assert not queue.receive(envelope(), AUTH).duplicate

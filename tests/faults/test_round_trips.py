@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from benchmarks.harness.databases import Tables
 from benchmarks.torture.proxy import relaying
-from recovery import App, Fenced, Message, Queue, StatementFailed
+from recovery import App, Fenced, Message, Queue, StatementFailed, migrate
 from recovery.model.exchange import LOCKED, Action, Demand, Exchange, Update
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.testing import run_claimable
@@ -241,3 +241,16 @@ def test_9_17_prepared_statements_go_on_after_a_fault(queue, database_url, caplo
     queue.finish(claim, 1)
     list(usual_calls(queue))
     assert (queue.counts().ended["done"], caplog.records) == (5 * WARM_UP + 6, [])
+
+
+@only_postgresql
+def test_9_17_compiled_statements_obey_a_schema_translate_map(queue, database_url):
+    migrate(database_url, schema="tenant")
+    for _ in range(WARM_UP):
+        list(usual_calls(queue))
+    before = queue.counts()
+    queue.engine.update_execution_options(schema_translate_map={None: "tenant"})
+    list(usual_calls(queue))
+    assert queue.counts().ended["done"] == 5
+    queue.engine.update_execution_options(schema_translate_map=None)
+    assert queue.counts() == before

@@ -7,12 +7,15 @@ import multiprocessing
 import os
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
+import sqlalchemy as sa
 
-from recovery import Misconfigured, SchemaMismatch, Unavailable, migrate, open_engine
+from recovery import Busy, Misconfigured, Queue, SchemaMismatch, Unavailable, migrate, open_engine
 from tests.faults import sqlite_programs as programs
 
 ROUNDS = int(os.environ.get("RECOVERY_ROUNDS", "1"))
@@ -113,6 +116,74 @@ def test_9_6_reads_are_right_while_the_folder_is_read(url):
 def stored_in(queue):
     """How many messages a queue has."""
     return queue.counts().received
+
+
+def lose_locks(url):
+    """As a thread does that copies the database's folder."""
+    Path(f"{sa.make_url(url).database}-shm").read_bytes()
+
+
+@pytest.mark.slow
+def test_9_6_a_slow_read_is_repeated_although_another_thread_has_read_since_the_loss(url, monkeypatch):
+    monkeypatch.setattr("recovery.storage.backends.sqlite.locks.READERS_SECONDS", 0.01)
+    with Queue.open(url) as queue, ThreadPoolExecutor(1) as pool:
+        begins, meanwhile = [], []
+        sa.event.listen(queue.engine, "begin", lambda _: begins.append(threading.current_thread()))
+
+        @sa.event.listens_for(queue.engine, "after_cursor_execute", once=True)
+        def interfere(*_):
+            lose_locks(url)
+            meanwhile.append(pool.submit(queue.has_open).exception(PATIENCE_SECONDS))
+
+        queue.counts()
+        assert (begins.count(threading.current_thread()), type(meanwhile[0])) == (2, Busy)
+        assert not queue.has_open()
+
+
+@pytest.mark.parametrize("losses", [1, 99])
+def test_9_6_a_backup_is_repeated_after_a_loss_of_locks_or_fails(url, tmp_path, losses):
+    with Queue.open(url, principal="me") as queue:
+        queue.send("default", {})
+        copies = []
+
+        def interfere(statement):
+            if statement.startswith("VACUUM"):
+                copies.append(len(copies) < losses and lose_locks(url))
+
+        with contextlib.closing(queue.engine.raw_connection()) as pooled:
+            pooled.driver_connection.set_trace_callback(interfere)
+        with pytest.raises(Busy, match="No copy was made") if losses > 1 else contextlib.nullcontext():
+            queue.backup(tmp_path / "copy.db")
+    assert (len(copies), len(list(tmp_path.glob("copy.db*")))) == ((2, 1) if losses == 1 else (3, 0))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", ["SELECT 1", "SAVEPOINT mine"])
+def test_9_6_an_applications_write_keeps_others_out_after_a_loss_of_locks(url, first):
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        connection.exec_driver_sql(first)
+        connection.exec_driver_sql("CREATE TABLE orders (id)")
+        lose_locks(url)
+        send = f"import recovery; recovery.Queue.open({url!r}, principal='me', busy_seconds=0.1).send('a', {{}})"
+        assert b"Busy" in subprocess.run([sys.executable, "-c", send], check=False, capture_output=True).stderr
+    engine.dispose()
+
+
+def test_9_6_an_application_waits_for_the_write_lock_as_it_would_for_sqlites(url):
+    """It gets SQLite's error after its own timeout. A savepoint and a read take no lock."""
+    engine = open_engine(url)
+    with engine.connect() as first, engine.connect() as second:
+        second.exec_driver_sql("PRAGMA busy_timeout = 50")
+        with second.begin_nested():
+            first.exec_driver_sql("CREATE TABLE orders (id)")
+        second.rollback()
+        with pytest.raises(sa.exc.OperationalError, match="database is locked"):
+            second.exec_driver_sql("CREATE TABLE others (id)")
+        first.commit()
+        second.exec_driver_sql("INSERT INTO orders VALUES (1)")
+        assert second.exec_driver_sql("PRAGMA busy_timeout").scalar() == 50
+    engine.dispose()
 
 
 def test_9_8_a_replaced_file_is_opened_anew(url, tmp_path):

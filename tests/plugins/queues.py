@@ -4,13 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 import sqlalchemy as sa
 
-from recovery import AsyncQueue, AuthContext, Envelope, ManualClock, Queue, Receiver, open_engine
+from recovery import (
+    AsyncQueue,
+    AuthContext,
+    Envelope,
+    InboxRepository,
+    ManualClock,
+    OutboxRepository,
+    Queue,
+    Receiver,
+    TaskRepository,
+    open_engine,
+)
+from recovery.storage.backends import parse_url
 
 AUTH = AuthContext("agent-a")
 AUTH_B = AuthContext("agent-b")
@@ -26,6 +40,8 @@ SETTINGS: dict[str, Any] = {
     "delivery_attempts": 3,
     "max_hops": 4,
 }
+REPOSITORIES_VARIABLE = "RECOVERY_TEST_REPOSITORIES"
+"""If this is set, the fixture `queue` goes through the repositories."""
 
 also_async = pytest.mark.parametrize("queue", ["sync", "async"], indirect=True)
 """Run a test with a Queue and with an AsyncQueue."""
@@ -52,6 +68,27 @@ class Awaited:
         return lambda *args, **kwargs: self._runner.run(call(*args, **kwargs))
 
 
+def through_repositories(queue: Queue, engine: sa.Engine) -> None:
+    """Make each call of a queue that a repository also offers through that repository, in a transaction of `engine`."""
+
+    def call(kind: type, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        with engine.begin() as connection:
+            return getattr(kind(connection, queue.settings), name)(*args, **kwargs)
+
+    for kind in (InboxRepository, TaskRepository, OutboxRepository):
+        for name in vars(kind):
+            if not name.startswith("_"):
+                setattr(queue, name, partial(call, kind, name))
+
+
+@pytest.fixture
+def plain_engine(database_url: str) -> Iterator[sa.Engine]:
+    """An application's engine on the same database, with the defaults of SQLAlchemy and of the server."""
+    made = sa.create_engine(parse_url(database_url))
+    yield made
+    made.dispose()
+
+
 @pytest.fixture
 def clock() -> ManualClock:
     """A clock that stands at 1000."""
@@ -73,6 +110,8 @@ def queue(request: pytest.FixtureRequest, database_url: str, clock: ManualClock)
     settings = {**SETTINGS, "clock": clock}
     if getattr(request, "param", "sync") == "sync":
         with Queue.open(database_url, **settings) as opened:
+            if os.environ.get(REPOSITORIES_VARIABLE):
+                through_repositories(opened, request.getfixturevalue("plain_engine"))
             yield opened
         return
     with asyncio.Runner() as runner:

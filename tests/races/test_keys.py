@@ -137,3 +137,12 @@ def test_12_10_of_two_unique_messages_at_once_one_is_skipped(queue, other, race)
     first, second = (envelope(name, key="k", if_open="unique") for name in "ab")
     race(lambda methods: methods.receive(first, AUTH), lambda: other.receive(second, AUTH))
     assert [task.state for task in queue.tasks(newest=False)] == ["pending", "cancelled"]
+
+
+@only_postgresql
+def test_12_11_an_open_send_does_not_hide_a_task_that_has_reached_its_longest_wait(queue, other, engine, clock):
+    first = send(queue, "first", if_open="debounce", delay=5)
+    clock.advance(51)
+    with engine.begin() as connection:
+        send(queue.on(connection), if_open="debounce", delay=5)
+        assert other.claim("w").task_id == first

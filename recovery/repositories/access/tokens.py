@@ -101,7 +101,8 @@ class TokenRepository(Repository):
     def all(self) -> list[Access]:
         """Return what all valid tokens allow, by name."""
         tokens = self.tables.tokens
-        valid = sa.select(tokens).where(self._is_valid()).order_by(tokens.c.name, tokens.c.created_at)
+        order = (tokens.c.name, tokens.c.created_at, *tokens.primary_key)
+        valid = sa.select(tokens).where(self._is_valid()).order_by(*order)
         return [_access(row) for row in self.fetch(TokenRow, valid)]
 
     def revoke(self, name: str) -> int:

@@ -33,6 +33,7 @@ LIMIT: Final = sa.bindparam("limit", type_=sa.Integer)
 ONE: Final[sa.ColumnElement[int]] = sa.literal_column("1")
 NULL: Final[sa.ColumnElement[Any]] = sa.literal_column("NULL")
 PRIORITY_MIN: Final = sa.bindparam("priority_min", type_=sa.Integer)
+ABOVE_SINCE: Final = sa.bindparam("above_since", type_=sa.Double)
 ROW_ADDRESS: Final[sa.ColumnElement[Any]] = sa.column("ctid")
 BEGINNING: Final[Sequence[sa.ColumnElement[Any]]] = (
     sa.literal_column("'-Infinity'::float8"),
@@ -51,8 +52,6 @@ class Search(NamedTuple):
 
     is_one: bool
     has_bookmark: bool = False
-    may_have_emptied: bool = False
-    """Whether it has a bookmark that was used for more than one queue."""
     knows_limits: bool = False
     """Whether the caller sees to the limits of the queues. Otherwise, no task is found if any queue has one."""
 
@@ -80,7 +79,7 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
     """
     tasks: Any = tables.tasks.alias("t")  # psycopg parses a statement of over 4,096 characters again each time.
     has_bookmark = kind.has_bookmark
-    queues = None if kind.is_one else _queues_with_tasks(tables, may_have_emptied=kind.may_have_emptied)
+    queues = None if kind.is_one else _queues_with_tasks(tables, has_bookmark=has_bookmark)
     queue = sa.bindparam("queues", type_=sa.Text) if queues is None else queues.c.queue
 
     priority = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
@@ -90,7 +89,7 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
         wanted.append(_is_unpaused(tables, queue))
     else:
         has_work = _has_any(sa.select(ONE).select_from(queues).where(has_work), has_bookmark=False)
-        wanted += [priority >= PRIORITY_MIN] if kind.may_have_emptied else []
+        wanted += [priority >= PRIORITY_MIN] if has_bookmark else []
     with_work = _once("ready", sa.select(priority.label("priority")).where(*wanted, has_work)).limit(ONE)
 
     since = OVERDUE_SINCE if has_bookmark else None
@@ -211,7 +210,7 @@ def _once(name: str, rows: sa.Select[Any]) -> sa.Select[Any]:
     return sa.select(rows.cte(name).prefix_with("MATERIALIZED")).correlate(None)
 
 
-def _queues_with_tasks(tables: Tables, *, may_have_emptied: bool) -> sa.CTE:
+def _queues_with_tasks(tables: Tables, *, has_bookmark: bool) -> sa.CTE:
     """Select those of `:queues` that have a pending task, and are not paused.
 
     To leave out the dead rows of an emptied queue, look only behind the bookmark, and above its lowest priority. That
@@ -220,9 +219,10 @@ def _queues_with_tasks(tables: Tables, *, may_have_emptied: bool) -> sa.CTE:
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
     any_task: sa.ColumnElement[Any] = last_pending(tasks, name).scalar_subquery()
-    if may_have_emptied:
+    if has_bookmark:
         behind = _claimable(tasks, name, PRIORITY_MIN, has_bookmark=True).limit(ONE).scalar_subquery()
-        above = last_pending(tasks, name).where(tasks.c.priority > PRIORITY_MIN).scalar_subquery()
+        is_above = (tasks.c.priority > PRIORITY_MIN, tasks.c.available_at >= ABOVE_SINCE)
+        above = last_pending(tasks, name).where(*is_above).scalar_subquery()
         any_task = sa.func.coalesce(behind, above)
     is_wanted = sa.case((any_task.is_not(None), _is_unpaused(tables, name)))
     return sa.select(name.label("queue")).where(is_wanted).cte("queues").prefix_with("MATERIALIZED")

@@ -137,7 +137,7 @@ class ClaimRepository(Repository):
         Raises _Limited, unless the caller `knows_limits`.
         """
         dialect = self.connection.dialect.name
-        kind = Search(len(queues) == 1, bool(bookmark), bookmark.get("used_count", 0) > 1, knows_limits)
+        kind = Search(len(queues) == 1, bool(bookmark), knows_limits)
         parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated, **bookmark}
         rows: list[SearchRow] = []
         priority_max, even_if_overdue = PRIORITY_MAX, False

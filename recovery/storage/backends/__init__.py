@@ -26,6 +26,7 @@ from recovery.storage.backends.base import (
     reported,
     sqlstate,
     translate,
+    unwrapped,
 )
 from recovery.storage.backends.postgresql.backend import PostgreSQL
 from recovery.storage.backends.sqlite.backend import SQLite, is_in_memory
@@ -60,6 +61,7 @@ __all__ = [
     "reported",
     "sqlstate",
     "translate",
+    "unwrapped",
     "without_row_logs",
 ]
 

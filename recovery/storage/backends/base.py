@@ -51,11 +51,10 @@ class Begin:
 
 
 class Caller(NamedTuple):
-    """The session of a caller: where it finds tables, and the statements that each call needs before and after it."""
+    """The session of a caller: where it finds tables, and whether it would return rounded times."""
 
     search_path: str = ""
-    before: str = ""
-    after: str = ""
+    rounds_floats: bool = False
 
 
 class Rows(NamedTuple):
@@ -146,11 +145,15 @@ class Backend(Protocol):
         ...
 
     def keep_plans_on_indexes(self, connection: sa.Connection, metadata: sa.MetaData) -> None:
-        """In a transaction of the library that writes: remove statistics that would mislead the planner for good."""
+        """In a transaction that writes: remove statistics that would mislead the planner for good."""
         ...
 
     def check_caller(self, connection: sa.Connection) -> Caller:
         """Describe the session of a caller. Raises Misconfigured if its transaction cannot be used."""
+        ...
+
+    def own_settings(self, connection: sa.Connection, caller: Caller, by_index: bool) -> AbstractContextManager[None]:
+        """Use the library's settings in a savepoint of the caller. If the block raises, roll that savepoint back."""
         ...
 
     def lock_for_writing(self, connection: sa.Connection, table: sa.Table) -> None:
@@ -282,6 +285,12 @@ def reported(error: BaseException, field: Literal["message_detail", "source_func
         return getattr(diag, field, None)
     in_asyncpg = {"message_detail": "detail", "source_function": "server_source_function"}[field]
     return getattr(driver.__cause__, in_asyncpg, None)
+
+
+def unwrapped(error: Exception) -> Exception:
+    """Return the caller's own exception, if it came while SQLAlchemy prepared a statement and was wrapped for that."""
+    own = error.orig if type(error) is StatementError else None
+    return own if isinstance(own, Exception) and not is_database_error(own) else error
 
 
 def is_database_error(error: BaseException) -> bool:

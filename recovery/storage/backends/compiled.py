@@ -63,16 +63,19 @@ def built_once(statement: sa.Executable) -> sa.Executable:
 
 def execute(driver: Driver, connection: sa.Connection, statement: Any, parameter_sets: Sequence[Parameters]) -> Rows:
     """Run a statement once for each set of parameters. All sets have the same names."""
-    begin = connection.get_execution_options().get(BEGIN_OPTION)
-    if begin is not None and begin.is_unobserved:
+    options = connection.get_execution_options()
+    if BEGIN_OPTION in options and options[BEGIN_OPTION].is_unobserved and not options.get("schema_translate_map"):
         compiled, pooled = _compiled_once(driver, connection, statement, parameter_sets[0]), connection.connection
         if compiled is not None and compiled.columns and len(parameter_sets) > 1:
             compiled = None  # `executemany` returns no rows.
         if compiled is not None and driver.can_run(pooled):
             try:
                 return Rows(compiled.columns, *driver.run(pooled, compiled, list(map(compiled.values, parameter_sets))))
-            except BaseException as error:  # noqa: BLE001 - it is raised again
+            except connection.dialect.loaded_dbapi.Error as error:
                 sqlalchemy_internals.raise_as_execute_does(connection, error, compiled.text)
+            except BaseException:  # For example from a signal handler. The statement may still be running.
+                connection.invalidate()
+                raise
     result = connection.execute(statement, parameter_sets)
     if not result.returns_rows:
         return Rows((), (), result.rowcount)

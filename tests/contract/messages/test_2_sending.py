@@ -470,3 +470,9 @@ def test_2_14_receive_all_takes_10_000_messages(queue, unchanged):
         queue.receive_all(messages, AUTH)
     acks = queue.receive_all(messages[:-1], AUTH)
     assert [claim.task_id for claim in queue.claim_batch("w", 10_000)] == [ack.task_id for ack in acks]
+
+
+def test_2_3_a_huge_key_is_refused_before_it_is_encoded(queue, monkeypatch):
+    monkeypatch.delattr("recovery.model.validation.canonical_json")
+    with pytest.raises(InvalidEnvelope, match="at most 1048576 bytes"):
+        queue.receive(envelope(payload={"a": {"k" * 2_000_000: 1}}), AUTH)

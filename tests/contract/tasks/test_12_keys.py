@@ -276,3 +276,12 @@ def test_12_11_work_that_has_begun_and_other_senders_are_spared(queue, clock):
 def test_12_11_debounce_needs_a_delay(queue, times):
     with pytest.raises(InvalidEnvelope, match="needs a delay"):
         send(queue, "a", if_open="debounce", **times)
+
+
+def test_12_11_a_task_that_has_reached_its_longest_wait_is_not_replaced(queue, clock):
+    """Otherwise senders that overlap would keep it locked, and no claim would ever get it."""
+    debounce(queue, "first")
+    clock.advance(51)
+    for name in ("second", "third"):
+        debounce(queue, name)
+    assert (states(queue), claimable(queue)) == (["pending", "cancelled", "blocked"], ["first"])

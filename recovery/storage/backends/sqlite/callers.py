@@ -2,6 +2,7 @@
 
 A transaction that has read cannot write any more once another one has written. So, like Python's driver, a prepared
 engine begins at the first statement that writes. Unlike the driver, it also begins before DDL and before a SAVEPOINT.
+Before its first write it takes the library's write lock, which still keeps other writers out if SQLite loses its own.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured
+from recovery.errors import Busy, Misconfigured
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends.base import is_autocommit
-from recovery.storage.backends.sqlite.drivers import execute, in_transaction
+from recovery.storage.backends.sqlite import write_lock
+from recovery.storage.backends.sqlite.drivers import BUSY, execute, in_transaction, sleep_of, try_to_begin
+from recovery.storage.backends.sqlite.locks import FILES, LockedFiles
 
 WRITES: Final = re.compile(
     r"""(?:\s|--[^\n]*|/\*.*?\*/)*+
-    (?: INSERT | UPDATE | DELETE | REPLACE | CREATE | ALTER | DROP | SAVEPOINT | ANALYZE | REINDEX
+    (?: INSERT | UPDATE | DELETE | REPLACE | CREATE | ALTER | DROP | (?P<savepoint>SAVEPOINT) | ANALYZE | REINDEX
       | WITH\b.*\)\s*(?:INSERT|UPDATE|DELETE|REPLACE)\s
       | PRAGMA\s+(?:\w+\.)?(?:user_version|application_id|defer_foreign_keys)\s*[=(]
     )""",
@@ -38,8 +41,32 @@ _newer_savepoints: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
     """Listens to `before_cursor_execute` on a prepared engine."""
     driver: Any = connection.connection.dbapi_connection
-    if not in_transaction(driver) and WRITES.match(statement) and not is_autocommit(connection):
+    is_locked = write_lock.locked_log(driver) is not None
+    if (is_locked and in_transaction(driver)) or not (write := WRITES.match(statement)) or is_autocommit(connection):
+        return
+    files: LockedFiles | None = connection.info.get(FILES)
+    if files is not None and not (is_locked or write["savepoint"]):
+        _lock_for_writing(connection, driver, files, statement)
+    if not in_transaction(driver):
         execute(driver, "BEGIN")
+
+
+def _lock_for_writing(connection: sa.Connection, driver: Any, files: LockedFiles, statement: str) -> None:
+    """Wait as long as SQLite would, and fail with the same error: the statement may be the application's own."""
+    (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
+    execute(driver, "PRAGMA busy_timeout = 0")
+
+    def begin() -> bool:
+        return in_transaction(driver) or try_to_begin(driver)
+
+    try:
+        write_lock.lock(driver, files.path, timeout_ms / 1000, begin, sleep_of(connection))
+    except Busy:
+        error: Any = connection.dialect.loaded_dbapi.OperationalError("database is locked")
+        error.sqlite_errorcode, error.sqlite_errorname = BUSY, "SQLITE_BUSY"
+        raise sa.exc.OperationalError(statement, None, error) from error
+    finally:
+        execute(driver, f"PRAGMA busy_timeout = {timeout_ms}")
 
 
 def keep_open(connection: sa.Connection) -> None:

@@ -6,14 +6,22 @@ import os
 import sys
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any, Final
 from urllib.parse import quote
 
 import sqlalchemy as sa
 
 from recovery.errors import Busy, Misconfigured
-from recovery.storage.backends.sqlite.backend import BUSY, LOCKED, create_file, module_of
-from recovery.storage.backends.sqlite.drivers import make_durable
+from recovery.storage.backends.sqlite import locks
+from recovery.storage.backends.sqlite.backend import create_file, module_of
+from recovery.storage.backends.sqlite.drivers import BUSY, LOCKED, make_durable
 from recovery.storage.backends.sqlite.forks import no_fork
+
+TRIES_MAX: Final = 3
+LOCKS_LOST: Final = (
+    "This process keeps opening the files of the database, so SQLite loses its locks during the backup. No copy was "
+    "made. Stop whatever reads or copies them, or run `recovery backup` in a process of its own."
+)
 
 
 def write_copy(engine: sa.Engine, file: Path) -> None:
@@ -23,8 +31,8 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
     pooled = engine.raw_connection()
     try:
         _create(part)
-        with no_fork():
-            pooled.driver_connection.execute("VACUUM INTO ?", (str(part),))  # type: ignore[union-attr]
+        if not any(_try_to_copy(pooled.driver_connection, part) for _ in range(TRIES_MAX)):
+            raise Busy(LOCKS_LOST)
         _sync(part)
         part.replace(file)  # Until then, the file is empty: a copy that was interrupted is not taken for a whole one.
         _sync(file)
@@ -34,6 +42,23 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
         raise
     finally:
         pooled.close()
+
+
+def _try_to_copy(driver: Any, file: Path) -> bool:
+    """Copy the database. Return False if SQLite has lost its locks meanwhile, since the copy may mix two states."""
+    os.truncate(file, 0)
+    locks.restore_locks()
+    try:
+        with no_fork():
+            locks.begin_read(file)
+            driver.execute("VACUUM INTO ?", (str(file),))
+        return not locks.has_lost_locks()
+    except Exception:
+        if locks.has_lost_locks():  # Such a mix can look like a damaged file.
+            return False
+        raise
+    finally:
+        locks.end_read(file)
 
 
 def copy_file(url: sa.URL, source: Path, file: Path) -> None:

@@ -10,6 +10,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
+BUSY, LOCKED = 5, 6
+"""SQLite's result codes for a lock that another connection holds."""
+
 
 def execute(driver: Any, statement: str) -> Any:
     """Run a statement without the events of SQLAlchemy, and return its first row, or None."""
@@ -21,6 +24,17 @@ def execute(driver: Any, statement: str) -> Any:
 def in_transaction(driver: Any) -> bool:
     """Whether SQLite has an open transaction."""
     return bool(getattr(driver, "driver_connection", driver).in_transaction)
+
+
+def try_to_begin(driver: Any) -> bool:
+    """Begin a transaction that writes, unless another program writes now."""
+    try:
+        execute(driver, "BEGIN IMMEDIATE")
+    except Exception as error:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF not in (BUSY, LOCKED):
+            raise
+        return False
+    return True
 
 
 @contextmanager

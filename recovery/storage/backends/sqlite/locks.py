@@ -11,7 +11,7 @@ locks. A forked child shares these locks. Only Linux has them; elsewhere nothing
 A transaction that reads also has a POSIX lock, which keeps other processes from overwriting the pages that it needs.
 This module cannot lock the same byte, because only SQLite knows which one it is. Instead, it sets a POSIX lock on a
 byte of the `-shm` that SQLite does not use. If this lock is gone, SQLite has lost its locks too, and the read is
-repeated.
+repeated. It is never set again while a read is open, so a read only has to look at its end.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from typing import Final
 
 from recovery.errors import Busy, Unavailable
 from recovery.storage.backends.sqlite.forks import Children, alone, no_fork
+from recovery.storage.forks import call_after_fork
 
 DESCRIPTORS: Final = "/proc/self/fd"
 SUPPORTED: Final = sys.platform == "linux" and Path(DESCRIPTORS).is_dir()
@@ -47,6 +48,8 @@ PROBE_START: Final = secrets.randbits(62)
 """This number plus the process id is the byte whose lock shows whether SQLite still has its own locks."""
 READERS_SECONDS: Final = 1.0
 """How long to wait for transactions that have lost their locks."""
+FILES: Final = "recovery.files"
+"""Where a connection keeps its `LockedFiles`."""
 PATIENCE_SECONDS: Final = 5.0
 FILES_REPLACED: Final = (
     "The database file was deleted or replaced while it was being opened. Nothing was changed. Call again."
@@ -79,8 +82,11 @@ _children: dict[Identity, Children] = {}
 """Those that were forked since this process began to hold a database."""
 _probes: dict[Identity, int] = {}
 """For each `-shm`, the descriptor that was used to lock this byte."""
+_reads: set[object] = set()
+"""The reads and backups of the library that are open now."""
 _restore_count = 0
 _thread = threading.local()
+call_after_fork(_reads.clear)
 
 
 def lock_files(path: str) -> LockedFiles:
@@ -149,11 +155,21 @@ def restore_locks() -> None:
     global _restore_count
     if has_lost_locks():
         with alone(READERS_SECONDS):
-            if has_lost_locks():
+            if has_lost_locks() and not _reads:
                 _restore_count += 1
                 for shm in list(_probes):
                     _lock_probe(shm)
     _thread.restore_count = _restore_count
+
+
+def begin_read(reader: object) -> None:
+    """Call after `restore_locks`. What is read from now on is right unless `has_lost_locks` is true at its end."""
+    _reads.add(reader)
+
+
+def end_read(reader: object) -> None:
+    """Call when a read has ended. Does nothing if none has begun."""
+    _reads.discard(reader)
 
 
 def is_replaced(files: LockedFiles) -> bool:

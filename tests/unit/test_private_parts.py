@@ -1,0 +1,199 @@
+"""Each private or undocumented part of SQLAlchemy and psycopg that is used still works as we expect.
+
+`docs/internals/architecture.md` lists them. Most have a fallback, so that other tests would not notice a change.
+"""
+
+import ast
+import asyncio
+import inspect
+import logging
+import re
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Session
+
+from recovery import Queue, StatementFailed, open_engine
+from recovery.storage import sqlalchemy_internals as internals
+from recovery.storage.backends import compiled
+from tests.plugins.commands import ROOT
+from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.plugins.pg_server import connect
+from tests.upgrade.samples import run_script
+
+SECTION = (ROOT / "docs/internals/architecture.md").read_text().partition("## Private parts")[2].partition("\n## ")[0]
+OWN = {"_transactions", "_asdict", "_replace", "_wake", "_isolated"}
+
+
+def private_names(file):
+    """Yield the private names that a file uses of objects other than `self`, also as strings."""
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.Attribute) and ast.unparse(node.value) not in ("self", "cls", "super()", "_thread"):
+            yield from re.findall("^_[a-z].*", node.attr)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield from re.findall(r"^_[a-z]\w*$", node.value)
+
+
+def test_every_private_name_in_the_storage_layer_is_listed():
+    names = {name for file in (ROOT / "recovery/storage").rglob("*.py") for name in private_names(file)} - OWN
+    assert names
+    assert {name for name in names if not re.search(rf"[`.]{name}[`.]", SECTION)} == set()
+
+
+def test_every_listed_part_names_a_test_of_this_file():
+    listed = {row.split("|")[-2].strip(" `") for row in SECTION.splitlines() if row.startswith("| `")}
+    assert listed
+    assert listed <= set(globals())
+
+
+@only_sqlite
+def test_expire_pool(plain_engine):
+    pool = plain_engine.pool
+    with plain_engine.connect() as first, plain_engine.connect() as second:
+        old = [connection.connection.dbapi_connection for connection in (first, second)]
+        internals.expire_pool(first)
+        assert first.exec_driver_sql("SELECT 1").scalar() == 1
+    with plain_engine.connect() as connection:
+        assert plain_engine.pool is pool
+        assert connection.connection.dbapi_connection not in old
+
+
+def test_engine_options():
+    engine = sa.create_engine("sqlite://", connect_args={"timeout": 7}, isolation_level="AUTOCOMMIT")
+    assert (internals.connect_arguments(engine)["timeout"], internals.isolation_level(engine)) == (7, "AUTOCOMMIT")
+    assert not internals.has_connected(engine)
+    with engine.connect() as connection:
+        assert internals.has_connected(engine)
+        assert internals.is_from_pool_of(connection.connection, engine)
+        assert not internals.is_from_pool_of(connection.connection, sa.create_engine("sqlite://"))
+    engine.dispose()
+
+
+def test_debug_log(database_url, caplog):
+    """An ordinary engine logs the row, so the log is really on."""
+    with caplog.at_level(logging.DEBUG, "sqlalchemy.engine"), Queue.open(database_url, principal="me") as queue:
+        queue.send("default", {"card": "4242-secret"})
+        assert queue.claim("w").payload == queue.tasks()[0].payload
+        assert ("inbox" in caplog.text, "4242-secret" in caplog.text) == (True, False)
+        ordinary = sa.create_engine(queue.engine.url)
+        with ordinary.connect() as connection:
+            connection.exec_driver_sql("SELECT payload FROM inbox").all()
+        ordinary.dispose()
+    assert "4242-secret" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "event", ["before_execute", "after_execute", "before_cursor_execute", "after_cursor_execute", "do_execute", "log"]
+)
+def test_observers(database_url, caplog, event):
+    engine = open_engine(database_url)
+    assert internals.is_unobserved(engine)
+    if event == "log":
+        caplog.set_level(logging.INFO, "sqlalchemy.engine")
+    else:
+        sa.event.listen(engine, event, lambda *_: None)
+    assert not internals.is_unobserved(engine)
+
+
+def test_listeners():
+    engine = sa.create_engine("sqlite://")
+    with engine.connect() as connection, Session(connection) as session:
+        assert not (internals.has_begin_listener(connection) or session.dispatch.do_orm_execute)
+        sa.event.listen(connection, "begin", lambda _: None)
+        sa.event.listen(session, "do_orm_execute", lambda _: sa.engine.result.null_result())
+        assert internals.has_begin_listener(connection)
+        assert session.dispatch.do_orm_execute
+        assert session.execute(sa.text("not SQL")).all() == []
+    engine.dispose()
+
+
+def test_errors_of_the_driver(database_url):
+    """The second send is compiled, and the driver's error comes back wrapped as SQLAlchemy would wrap it."""
+    run_script(database_url, "CREATE UNIQUE INDEX one_for_each_sender ON inbox (sender);")
+    with Queue.open(database_url, principal="me") as own:
+        own.send("default", {})
+        with pytest.raises(StatementFailed) as failure:
+            own.send("default", {})
+    cause = failure.value.__cause__
+    assert (type(cause), cause.params) == (sa.exc.IntegrityError, None)
+
+
+def test_compiled_statements():
+    table = sa.Table("t", sa.MetaData(), sa.Column("a", sa.Integer), sa.Column("b", sa.Integer, default=lambda: 1))
+    dialect = sa.create_engine("sqlite://").dialect
+    plain = sa.select(table.c.a).where(table.c.b == sa.bindparam("x"), table.c.a > 5)
+    assert compiled._compile(plain, dialect, ["x"]).values({"x": 7}) == [7, 5]
+    others = (plain.where(table.c.a.in_([1])), plain.where(table.c.a == sa.literal(1, literal_execute=True)))
+    assert [compiled._compile(statement, dialect, ["x"]) for statement in others] == [None, None]
+    assert compiled._compile(sa.insert(table), dialect, ["a"]) is None
+
+
+def test_engine_without_driver():
+    def refuse():
+        raise LookupError
+
+    with pytest.raises(LookupError):
+        internals.engine_without_driver(sa.make_url("postgresql+pg8000://"), refuse).connect()
+
+
+@only_sqlite
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+def test_end_of_a_transaction(engine, open_queue, end):
+    """However it ends, SQLAlchemy calls a method of the dialect that we have wrapped to release the write lock."""
+    with engine.connect() as connection:
+        connection.exec_driver_sql("CREATE TABLE orders (id)")
+        getattr(connection, end)()
+        assert open_queue(busy_seconds=0.1).claim("w") is None
+
+
+def test_greenlet_spawn():
+    async def value():
+        return 7
+
+    assert asyncio.run(sa.util.greenlet_spawn(lambda: sa.util.await_only(value()))) == 7
+
+
+@only_postgresql
+def test_prepared_statements(database_url):
+    with connect(database_url) as driver:
+        driver.prepare_threshold = 5
+        driver.execute("SELECT %s", [7], prepare=True)
+        transformer = psycopg.adapt.Transformer(driver)
+        dumped = transformer.dump_sequence([8], [psycopg.adapt.PyFormat.AUTO])
+        key = (b"SELECT $1", transformer.types)
+        driver._prepared._names.move_to_end(key)
+        driver.pgconn.send_query_prepared(driver._prepared._names[key], dumped, transformer.formats)
+        (result,) = driver.wait(psycopg.generators.execute(driver.pgconn))
+        transformer.set_pgresult(result)
+        assert transformer.load_rows(0, 1, tuple) == [(8,)]
+
+
+@only_postgresql
+def test_pipelines(database_url):
+    with connect(database_url) as driver:
+        with driver.pipeline() as pipeline:
+            driver.pgconn.send_query_params(b"BEGIN", None)
+            pipeline.result_queue.append(None)
+            cursor = driver.execute("SELECT 7")
+        assert (cursor.fetchall(), driver.info.transaction_status.name) == ([(7,)], "INTRANS")
+        pgconn = driver.pgconn
+        pgconn.enter_pipeline_mode()
+        pgconn.send_query_params(b"SELECT 8", None)
+        pgconn.pipeline_sync()
+        driver.wait(psycopg.generators.send(pgconn))
+        (first,), (second,) = (driver.wait(psycopg.generators.fetch_many(pgconn)) for _ in range(2))
+        pgconn.exit_pipeline_mode()
+        assert (first.get_value(0, 0), second.status) == (b"8", psycopg.pq.ExecStatus.PIPELINE_SYNC)
+
+
+@only_postgresql
+def test_errors_from_results(database_url):
+    with connect(database_url) as driver:
+        result = driver.pgconn.exec_(b"SELECT 1 / 0")
+    assert psycopg.errors.error_from_result(result).sqlstate == "22012"
+
+
+def test_waiting_in_c():
+    assert not inspect.isfunction(psycopg.waiting.wait_c)
+    assert psycopg.waiting.wait is psycopg.waiting.wait_c
