@@ -114,6 +114,7 @@ MOVED: Final = {
     "recovery.processes": "recovery.worker.pool.processes",
     "recovery.queue.arguments": "recovery.repositories.arguments",
     "recovery.queue.finishes": "recovery.repositories.tasks.endings",
+    "recovery.queue.group_commits": "recovery.repositories.public",
     "recovery.receiver": "recovery.queue.receiver",
     "recovery.remote.tokens": "recovery.remote.client",
     "recovery.remote.waking": "recovery.remote.runtime",

@@ -1,6 +1,5 @@
 """`Queue`, `AsyncQueue` and `Receiver`: every method that callers use."""
 
-from recovery.queue.group_commits import ROW_LOCK_SECONDS
 from recovery.queue.queue import (
     NOT_ENDED,
     POLL_SECONDS,
@@ -10,6 +9,7 @@ from recovery.queue.queue import (
     database_runtime,
     pauses,
 )
+from recovery.repositories.public import ROW_LOCK_SECONDS
 
 LOOK_SECONDS = POLL_SECONDS  # Its released name.
 

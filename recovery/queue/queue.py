@@ -29,7 +29,6 @@ from recovery.model.validation import checked_seconds
 from recovery.operations import maintenance
 from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
-from recovery.queue.group_commits import GroupCommits
 from recovery.queue.joining import AsyncBind, AsyncJoined, CallerCheck, is_async, joined
 from recovery.queue.methods import Methods
 from recovery.queue.runtime import NOT_OFFERED, DatabaseRuntime, Runtime
@@ -58,7 +57,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def __init__(self, engine: sa.Engine, *, lazy: bool = False, **settings: Unpack[SettingsArguments]) -> None:
         """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. Disposing of it is up to you."""
         Database.__init__(self, engine, lazy=lazy, **settings)
-        Methods.__init__(self, self.settings, self._transactions, GroupCommits(lambda: self._units))
+        Methods.__init__(self, self.settings, self._transactions, groups={})
         self._check_caller = CallerCheck(self._transactions)
         watches = Watches(self._transactions, self.settings)
         self.runtime: Runtime = DatabaseRuntime(self._transactions, self.settings, watches)
@@ -224,7 +223,7 @@ class PrincipalMethods(Methods):
             allowed_sources={principal},
             operators={principal} if operates else (),
         )
-        super().__init__(settings, own.transactions, queue._group_commits)
+        super().__init__(settings, own.transactions, queue._groups)
         self.runtime = DatabaseRuntime(own.transactions, settings, own.watches)
 
 

@@ -1,8 +1,12 @@
-"""The repositories. None of them commits.
+"""The five public repositories. Each checks its arguments, works in your transaction, and never commits.
 
-Users call `InboxRepository`, `TaskRepository`, `OutboxRepository`, `JournalRepository` and `ReceiptRepository`, which
-check their arguments, and give each call a savepoint. The others have the rules and their SQL: they work in the `Unit`
-that they are given, and trust their transaction.
+- `InboxRepository` stores each message once, and creates its task.
+- `TaskRepository` claims tasks (with SKIP LOCKED on PostgreSQL), and ends, retries and lists them.
+- `OutboxRepository` claims replies, and records their delivery.
+- `JournalRepository` reads the history of a task.
+- `ReceiptRepository` makes each reply take effect once.
+
+The other classes are their inner parts, which have the rules and the SQL.
 """
 
 from recovery.repositories.access.tokens import TokenRepository
@@ -38,39 +42,12 @@ from recovery.repositories.workflows.notices import NoticeRepository
 from recovery.repositories.workflows.questions import QuestionRepository
 from recovery.repositories.workflows.steps import StepRepository
 
-__all__ = [
-    "CallerRepository",
-    "CancellationRepository",
-    "ClaimRepository",
-    "ContinuationRepository",
-    "EffectRepository",
-    "EndingRepository",
-    "EventRepository",
-    "ExchangeRepository",
-    "InboxRepository",
-    "JournalEntryRepository",
-    "JournalRepository",
-    "KeyRepository",
-    "LimitRepository",
-    "ListRepository",
-    "LogRepository",
-    "LookupRepository",
-    "MessageRepository",
-    "NoticeRepository",
-    "OutboxRepository",
-    "QuestionRepository",
-    "ReadinessRepository",
-    "ReceiptRepository",
-    "ReplyRepository",
-    "ResolutionRepository",
-    "RetentionRepository",
-    "RetryPlanRepository",
-    "RetryRepository",
-    "ScheduleRepository",
-    "StepRepository",
-    "TaskRepository",
-    "TokenRepository",
-    "Unit",
-    "WebhookRepository",
-    "WorkerRepository",
-]
+__all__ = ["InboxRepository", "TaskRepository", "OutboxRepository", "JournalRepository", "ReceiptRepository"]  # noqa: RUF022
+__all__ += [  # The inner ones.
+    "CallerRepository", "CancellationRepository", "ClaimRepository", "ContinuationRepository", "EffectRepository",
+    "EndingRepository", "EventRepository", "ExchangeRepository", "JournalEntryRepository", "KeyRepository",
+    "LimitRepository", "ListRepository", "LogRepository", "LookupRepository", "MessageRepository", "NoticeRepository",
+    "QuestionRepository", "ReadinessRepository", "ReplyRepository", "ResolutionRepository", "RetentionRepository",
+    "RetryPlanRepository", "RetryRepository", "ScheduleRepository", "StepRepository", "TokenRepository", "Unit",
+    "WebhookRepository", "WorkerRepository",
+]  # fmt: skip

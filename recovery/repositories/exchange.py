@@ -17,7 +17,7 @@ from recovery.repositories.entries import Kind
 from recovery.repositories.keys import KeyRepository, keys_of
 from recovery.repositories.logs import LogRepository
 from recovery.repositories.rows import IdentifiedTaskRow, TaskRow
-from recovery.repositories.short_paths import End, NotAllEnded, ShortPaths, are_different, may_end
+from recovery.repositories.short_paths import End, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.claims import DRAIN_AFTER_SECONDS, ClaimRepository
@@ -84,11 +84,9 @@ class ExchangeRepository(Repository):
         """Store all ends and claim for the first demand, in one statement. Return None if it has done neither."""
         if not (ends and exchange.demands) or exchange.isolated_from or any(end.number is None for end in ends):
             return None
-        demand = exchange.demands[0]
-        try:
-            return self.claims.claim_batch(owner, demand.limit, demand.queues, with_isolated=False, ends=ends)
-        except NotAllEnded:
-            return None
+        search = self.claims.new_search(exchange.demands[0].queues, exchange.demands[0].limit, with_isolated=False)
+        found = ShortPaths(self.unit).claim(owner, search, ends)
+        return None if found is None else self.claims.claim_found(owner, search, found)
 
     def _apply(self, places: Sequence[int], exchange: Exchange, answers: list[Updated]) -> None:
         """Apply the updates at these places, put their answers there, and wake the callers of their tasks."""

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from recovery.errors import Misconfigured
 from recovery.repositories.unit import Unit
+from recovery.storage.group_commit import GroupCommit
 from recovery.storage.sessions import Bind, current_savepoints, is_session
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Transactions
@@ -16,49 +17,48 @@ R = TypeVar("R")
 _Public = TypeVar("_Public", bound="PublicRepository")
 BatchWork: TypeAlias = Callable[[Unit, Sequence[T]], Sequence[R]]
 """Does the same for each item, and returns their answers in order. It must be harmless to repeat."""
-WriteTogether: TypeAlias = Callable[[BatchWork[Any, R], Any], R]
-"""Runs work for an item in one transaction with the items of other threads that pass the same function."""
+Groups: TypeAlias = dict[BatchWork[Any, Any], GroupCommit[Any, Any]]
+_Call: TypeAlias = tuple["Units", BatchWork[T, R], T]
+ROW_LOCK_SECONDS: Final = 0.1
+"""How long calls that share a transaction wait for a row that one of them needs."""
 
 
 class Units:
-    """Runs work in a new unit, which the runner makes a savepoint of the caller or a transaction of the library."""
+    """Runs work in a transaction of the library, or in a savepoint of the caller. The options are the runner's."""
 
-    def __init__(
-        self, runner: Savepoints | Transactions, settings: Settings, together: WriteTogether[Any] | None = None
-    ) -> None:
-        self._runner = runner
-        self.settings = settings
-        self._together = together
+    def __init__(self, runner: Savepoints | Transactions, settings: Settings, groups: Groups | None = None) -> None:
+        self.runner, self.settings, self._groups = runner, settings, groups
 
     def read(self, work: Callable[[Unit], R], *, by_index: bool = False) -> R:
-        """Run work that only reads. The option is that of `Transactions.read`."""
-        return self._runner.read(lambda connection: work(Unit(connection, self.settings)), by_index=by_index)
+        """Run work that only reads."""
+        return self.runner.read(lambda connection: work(Unit(connection, self.settings)), by_index=by_index)
 
-    def write(
-        self,
-        work: Callable[[Unit], R],
-        *,
-        repeatable: bool = False,
-        by_index: bool = True,
-        row_lock_seconds: float | None = None,
-    ) -> R:
-        """Run work. If it raises, nothing of it stays. The options are those of `Transactions.write`."""
-        return self._runner.write(
-            lambda connection: work(Unit(connection, self.settings)),
-            repeatable=repeatable,
-            by_index=by_index,
-            row_lock_seconds=row_lock_seconds,
-        )
+    def write(self, work: Callable[[Unit], R], **options: Any) -> R:
+        """Run work. If it raises, all of it is undone."""
+        return self.runner.write(lambda connection: work(Unit(connection, self.settings)), **options)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
-        """Run work for one item. A queue may add the items of other threads.
+        """Run work for one item. With `groups`, concurrent calls of the same work share a transaction.
 
         Unless the work `searches`, a caller's transaction saves the two statements that set up the planner.
         """
-        together: WriteTogether[R] | None = self._together
-        if together is not None:
-            return together(work, item)
-        return self.write(lambda unit: work(unit, [item]), by_index=searches)[0]
+        if self._groups is None:
+            return self.write(lambda unit: work(unit, [item]), by_index=searches)[0]
+        if work not in self._groups:
+            self._groups.setdefault(work, GroupCommit(_write_one, _write_many))
+        group: GroupCommit[_Call[T, R], R] = self._groups[work]
+        return group((self, work, item))
+
+
+def _write_one(call: _Call[T, R]) -> R:
+    units, work, item = call
+    return units.runner.write(lambda connection: work(Unit(connection, units.settings), [item]), repeatable=True)[0]
+
+
+def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
+    """The settings of the calls differ only in their principal, which was used when the items were checked."""
+    (units, work, _), items = calls[0], [item for _, _, item in calls]
+    return units.write(lambda unit: work(unit, items), repeatable=True, row_lock_seconds=ROW_LOCK_SECONDS)
 
 
 class PublicRepository:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from typing import Any, ClassVar, Final
 
 import sqlalchemy as sa
@@ -25,7 +25,8 @@ from recovery.repositories.base import Change, Repository, first_by
 from recovery.repositories.entries import REPLAY, REPLY, JournalEntryRepository, Kind
 from recovery.repositories.leases import Leases, claimable_rows
 from recovery.repositories.rows import MessageRow, NamedReplyRow, ReplyRow
-from recovery.repositories.tasks.bookmarks import PlacedRow, lock_next, table_id
+from recovery.repositories.tasks import bookmarks
+from recovery.repositories.tasks.bookmarks import PlacedRow, table_id
 from recovery.repositories.unit import Unit
 from recovery.storage import topics
 from recovery.storage.backends.sql import is_same
@@ -215,7 +216,10 @@ class ReplyRepository(Repository):
         if recipients is None and self.settings.principal is not None:
             recipients = (self.settings.principal,)
         names = None if recipients is None else checked_names(recipients, "recipients")
-        rows = lock_next(self.unit, (REPLY, names), limit, partial(self._search, names, limit))
+        rows = self._search(names, limit, start := bookmarks.start_of(self.unit, (REPLY, names)))
+        if start and len(rows) < limit:
+            rows = self._search(names, limit, start := {})
+        bookmarks.move(self.unit, (REPLY, names), rows, limit, start)
         if not rows:
             return []
         until = self.leases.claim_rows(rows, owner, self.settings.delivery_lease_seconds)
@@ -366,12 +370,7 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
     joined = joined.join(tasks, is_same(tasks.c.number, rows.c.number))
     reply = [rows.c[name] for name in ("number", "available_at", "recipient", "fence", "attempts", "result")]
     message = [inbox.c[name] for name in OF_MESSAGE]
-    others = (
-        rows.c.priority,
-        rows.c.table_id,
-        tasks.c.state.label("status"),
-        NOW.label("now"),
-    )
+    others = (rows.c.priority, rows.c.table_id, tasks.c.state.label("status"), NOW.label("now"))
     return sa.select(*reply, *message, *others).select_from(joined)
 
 

@@ -20,7 +20,7 @@ from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 from recovery.repositories.base import Repository, check_count
 from recovery.repositories.rows import NumberedRow
-from recovery.repositories.tasks.claimable import ONE, Search, SearchRow, claimable_tasks
+from recovery.repositories.tasks.claimable import ONE, Form, Found, Search, SearchRow, claimable_tasks
 from recovery.storage import topics
 from recovery.storage.backends.compiled import built_once
 from recovery.storage.backends.sql import is_any
@@ -40,10 +40,6 @@ class End(NamedTuple):
     number: int | None = None
 
 
-class NotAllEnded(Exception):
-    """An exchange has a task that the short path cannot end. Its statement has changed and claimed nothing."""
-
-
 class SentRow(NumberedRow):
     """A message that was just stored, at the time `now`."""
 
@@ -52,7 +48,7 @@ class SentRow(NumberedRow):
 
 
 class ClaimedRow(SearchRow):
-    """A row of the search. If `lease_until` is set, the statement has claimed all tasks, and `written` so many rows."""
+    """A row of the search. `lease_until` is set if the tasks were claimed, and `written` counts the changed rows."""
 
     lease_until: float | None
     written: int
@@ -103,21 +99,20 @@ class ShortPaths(Repository):
         self.unit.announce(topics.OUTBOX)
         return {ends[place - 1].claim.task_id for place in places}
 
-    def claim(self, owner: str, ends: Sequence[End], search: Mapping[str, Any], kind: Search) -> list[ClaimedRow]:
-        """Make the first search of a claim, and claim its tasks if they are usual, and no other search would follow.
+    def claim(self, owner: str, search: Search, ends: Sequence[End] = ()) -> Found | None:
+        """Run the first statement of a search, and claim its tasks if no budget or further statement is involved.
 
-        Before that, end all of `ends`, which have their numbers, or raise NotAllEnded.
+        The same statement first finishes `ends`. If it cannot finish all of them, it changes nothing and returns None.
         """
-        statement = claim_statement(self.tables, kind, has_ends=bool(ends))
-        ending = {"ends": _as_lines(ends), "count": len(ends)} if ends else {}
-        rows = self.fetch(ClaimedRow, statement, **search, **ending, by=owner, seconds=self.settings.lease_seconds)
-        if not rows:
-            raise NotAllEnded
-        claimed_count = 0 if rows[0].lease_until is None else sum(row.has_overdue is None for row in rows)
-        check_count(rows[0].written, claimed_count + 2 * len(ends))
+        statement = claim_statement(self.tables, search.form(), has_ends=bool(ends))
+        values = search.parameters() | ({"ends": _as_lines(ends), "count": len(ends)} if ends else {})
+        if not (rows := self.fetch(ClaimedRow, statement, **values, by=owner, seconds=self.settings.lease_seconds)):
+            return None
+        found = Found.of(rows, rows[0].lease_until)
+        check_count(rows[0].written, (0 if found.lease_until is None else len(found.rows)) + 2 * len(ends))
         if ends:
             self.unit.announce(topics.OUTBOX)
-        return rows
+        return found
 
 
 def _as_lines(ends: Sequence[End]) -> str:
@@ -225,13 +220,13 @@ def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
 
 
 @cache
-def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Executable:
+def claim_statement(tables: Tables, form: Form, *, has_ends: bool) -> sa.Executable:
     """Search, and claim the matches. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
 
     The search always has a row, so an answer without one says that nothing was done.
     """
     tasks = tables.tasks
-    search: Any = claimable_tasks(tables, "postgresql", kind)
+    search: Any = claimable_tasks(tables, "postgresql", form)
     ended_count = ZERO
     if has_ends:
         ended_at = _clock()
@@ -240,7 +235,7 @@ def claim_statement(tables: Tables, kind: Search, *, has_ends: bool) -> sa.Execu
         search = sa.select(search.subquery("search")).where(can_all_end)
         ended_count = _end(tables, ends, ended_at, can_all_end)
     matches = search.cte("matches").prefix_with("MATERIALIZED")
-    is_last_search = sa.false() if kind.has_bookmark else matches.c.priority < ZERO
+    is_last_search = sa.false() if form.has_bookmark else matches.c.next_priority.is_(None)
     is_usual = sa.case((matches.c.number.is_(None), is_last_search), else_=matches.c.budget_usd.is_(None))
     now = sa.func.max(matches.c.now)
     usual = sa.select(now.label("now"), (now + sa.bindparam("seconds", type_=sa.Double)).label("lease_until"))

@@ -1,14 +1,33 @@
-"""The statement that finds and locks the next tasks of some queues (clause 3.3).
+"""The query that finds and locks the next tasks of some queues (clause 3.3).
 
-The index is in order of time only within one priority of one queue. So the statement asks each priority for its first
-task, and then reads only the highest one that has claimable work. Delayed tasks and empty queues cost one lookup each.
+In its plain form, it is:
+
+    SELECT * FROM tasks
+    WHERE state = 'pending'
+      AND queue IN (:queues)
+      AND available_at <= now
+      AND deadline > now
+    ORDER BY priority DESC, available_at, number
+    LIMIT :limit
+    FOR NO KEY UPDATE SKIP LOCKED
+
+The claim marks these rows as running in the same transaction. Until it commits, other claims skip them; afterwards they
+are no longer pending. SQLite has no row locks and omits the last line: there, a claim holds the only write lock.
+
+Each addition keeps the query from reading rows that it cannot take, or saves a statement:
+
+- `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
+- `queues` drops empty and paused queues. `_merged` merges the rest, so that only the tasks that are taken get locked.
+- `checks` stops the search if a queue has limits, or if a lease or deadline has passed. `claims.py` handles both.
+- A bookmark starts the search behind PostgreSQL's dead rows: see `bookmarks.py`.
+- A last row without a task says how the search goes on: see `Found`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from functools import cache, lru_cache
+from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
@@ -26,7 +45,7 @@ from recovery.repositories.tasks.queries import (
     queue_names,
     with_messages,
 )
-from recovery.storage.clock import NOW, NOW_ONCE
+from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, overdue_at
 
 LIMIT: Final = sa.bindparam("limit", type_=sa.Integer)
@@ -41,45 +60,69 @@ BEGINNING: Final[Sequence[sa.ColumnElement[Any]]] = (
 )
 PRIORITIES: Final = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
 """Both databases read these in the order given, and stop as soon as they have the one that is asked for."""
-LIMITED: Final = PRIORITY_MAX + 1
-"""In place of the next priority: one of the queues has limits, so nothing was searched."""
 IN_TIME_MAX: Final = 1_000
-"""Up to so many tasks that are not overdue can be sorted, in place of reading past those that are."""
+"""The most tasks that `tasks_in_time` may have to sort."""
 
 
-class Search(NamedTuple):
-    """Which form of the statement to use."""
+class Form(NamedTuple):
+    """Which variant of the query to use. Unless the caller `applies_limits`, a limited queue stops the search."""
 
     is_one: bool
     has_bookmark: bool = False
-    knows_limits: bool = False
-    """Whether the caller sees to the limits of the queues. Otherwise, no task is found if any queue has one."""
+    applies_limits: bool = False
+
+
+class Search(NamedTuple):
+    """What a claim asks for. `start` has the parameters of a bookmark, or is empty."""
+
+    queues: Sequence[str]
+    limit: int
+    with_isolated: bool
+    start: Mapping[str, Any]
+    applies_limits: bool = False
+
+    def form(self) -> Form:
+        return Form(len(self.queues) == 1, bool(self.start), self.applies_limits)
+
+    def parameters(self) -> dict[str, Any]:
+        """Return the parameters of the search's first statement."""
+        queues = self.queues[0] if len(self.queues) == 1 else json.dumps(self.queues)
+        wanted = {"queues": queues, "limit": self.limit, "with_isolated": self.with_isolated}
+        return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
 
 class SearchRow(ClaimableTaskRow, PlacedRow):
-    """A locked task or, as the last row if they are fewer than the limit, where to search next.
-
-    That row has only `now`, `has_overdue`, and in `priority` the next lower one with claimable work, -1, or LIMITED.
-    """
-
-    has_overdue: bool | None
+    """A task that a search has locked."""
 
 
-@lru_cache(maxsize=256)
-def queues_parameter(queues: Sequence[str]) -> str:
-    """Return the parameter `:queues`: the only name itself, or a list as JSON."""
-    return queues[0] if len(queues) == 1 else json.dumps(queues)
+class Found(NamedTuple):
+    """The tasks that a search has locked and, if they are fewer than its limit, how it goes on."""
+
+    rows: list[SearchRow]
+    lease_until: float | None = None
+    """Set if the short path has already claimed the tasks."""
+    next_priority: int | None = None
+    """The next lower priority that has claimable tasks."""
+    has_overdue: bool = False
+    is_limited: bool = False
+
+    @classmethod
+    def of(cls, rows: list[Any], lease_until: float | None = None) -> Found:
+        """Split the rows of `claimable_tasks` into the tasks and the last row."""
+        if (last := rows[-1]).has_overdue is None:
+            return cls(rows, lease_until)
+        return cls(rows[:-1], lease_until, last.next_priority, last.has_overdue, last.is_limited)
 
 
 @cache
-def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable:
+def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
     """Lock the first `:limit` tasks of `:queues` in the highest priority up to `:priority_max` that has any.
 
     Without `:even_if_overdue`, there are none while any task is overdue. With a bookmark, see `Bookmark.parameters`.
     """
     tasks: Any = tables.tasks.alias("t")  # psycopg parses a statement of over 4,096 characters again each time.
-    has_bookmark = kind.has_bookmark
-    queues = None if kind.is_one else _queues_with_tasks(tables, has_bookmark=has_bookmark)
+    has_bookmark = form.has_bookmark
+    queues = None if form.is_one else _queues_with_tasks(tables, has_bookmark=has_bookmark)
     queue = sa.bindparam("queues", type_=sa.Text) if queues is None else queues.c.queue
 
     priority = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
@@ -90,16 +133,15 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
     else:
         has_work = _has_any(sa.select(ONE).select_from(queues).where(has_work), has_bookmark=False)
         wanted += [priority >= PRIORITY_MIN] if has_bookmark else []
-    with_work = _once("ready", sa.select(priority.label("priority")).where(*wanted, has_work)).limit(ONE)
+    ready = sa.select(priority.label("priority")).where(*wanted, has_work).cte("ready").prefix_with("MATERIALIZED")
+    with_work = sa.select(ready).correlate(None).limit(ONE)  # PostgreSQL reads no more of a CTE than is needed.
 
     since = OVERDUE_SINCE if has_bookmark else None
-    is_overdue = _once("overdue", sa.select(has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue")))
-    may_search = sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue.scalar_subquery()))
-    next_priority: Any = sa.func.coalesce(with_work.offset(ONE).scalar_subquery(), sa.literal_column("-1"))
-    if not kind.knows_limits:
-        is_limited = has_limits(tables, "queues", is_one=kind.is_one)
-        may_search &= ~is_limited
-        next_priority = sa.case((is_limited, sa.literal_column(str(LIMITED))), else_=next_priority)
+    is_limited = sa.false() if form.applies_limits else has_limits(tables, "queues", is_one=form.is_one)
+    stops = has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue"), is_limited.label("is_limited")
+    checks = sa.select(*stops).cte("checks").prefix_with("MATERIALIZED")
+    is_current = sa.bindparam("even_if_overdue", type_=sa.Boolean) | ~checks.c.has_overdue
+    may_search = sa.select(is_current & ~checks.c.is_limited).correlate(None).scalar_subquery()
     # Without a priority, no task is read. Among the conditions on tasks, SQLite would test this for each of them.
     highest = with_work.where(may_search).scalar_subquery()
 
@@ -116,27 +158,27 @@ def claimable_tasks(tables: Tables, dialect: str, kind: Search) -> sa.Executable
         rows = rows.order_by(first.c.available_at, first.c.number).limit(LIMIT)
 
     locked = _with_messages(tables, rows)
-    last = {"priority": next_priority.label("priority"), "now": NOW.label("now")}
-    names = locked.selected_columns.keys()
-    next_search = is_overdue.with_only_columns(*(last.get(name, NULL) for name in names), *is_overdue.selected_columns)
-    return sa.union_all(locked.add_columns(NULL.label("has_overdue")), next_search).limit(LIMIT)
+    next_priority = sa.case((~checks.c.is_limited, with_work.offset(ONE).scalar_subquery())).label("next_priority")
+    ending = (next_priority, *checks.c)
+    last = sa.select(*(NULL for _ in locked.selected_columns), *ending)
+    return sa.union_all(locked.add_columns(*(NULL.label(column.name) for column in ending)), last).limit(LIMIT)
 
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Select a row if `tasks_in_time` would have to sort too many."""
+    """Select a row if more than `IN_TIME_MAX` active tasks are not overdue."""
     tasks = tables.tasks
     return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
 
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Lock the first `:limit` tasks of the list `:queues`. This reads all active tasks except the overdue ones."""
+    """Lock the first `:limit` tasks of `:queues` by sorting the active ones. This skips a backlog of expired tasks."""
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)
     rows = rows.order_by(tasks.c.priority.desc(), tasks.c.available_at, tasks.c.number).limit(LIMIT)
-    return _with_messages(tables, _locked(rows)).add_columns(NULL.label("has_overdue"))
+    return _with_messages(tables, _locked(rows))
 
 
 def _is_in_time(tasks: sa.Table) -> sa.ColumnElement[bool]:
@@ -164,7 +206,7 @@ def _may_run(tasks: Any) -> list[sa.ColumnElement[bool]]:
 
 
 def _is_still_claimable(tasks: Any) -> list[sa.ColumnElement[bool]]:
-    """For a task that was found in another way. An expression keeps the planners off the index of claimable tasks."""
+    """Recheck a task that was found another way. `concat` keeps the planners off the index of claimable tasks."""
     return [tasks.c.state.concat("") == states.PENDING, tasks.c.available_at <= NOW_ONCE, *_may_run(tasks)]
 
 
@@ -173,6 +215,7 @@ def _columns(tasks: Any, dialect: str) -> list[sa.ColumnElement[Any]]:
 
 
 def _locked(rows: sa.Select[Any]) -> sa.Select[Any]:
+    """Add FOR NO KEY UPDATE SKIP LOCKED."""
     return rows.with_for_update(key_share=True, skip_locked=True)
 
 
@@ -205,17 +248,8 @@ def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
     return sa.select(locked).join_from(line, locked, sa.true()).limit(LIMIT)
 
 
-def _once(name: str, rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Select the rows of a query that runs once, however often it is used. PostgreSQL reads no more than is needed."""
-    return sa.select(rows.cte(name).prefix_with("MATERIALIZED")).correlate(None)
-
-
 def _queues_with_tasks(tables: Tables, *, has_bookmark: bool) -> sa.CTE:
-    """Select those of `:queues` that have a pending task, and are not paused.
-
-    To leave out the dead rows of an emptied queue, look only behind the bookmark, and above its lowest priority. That
-    takes two lookups in place of one.
-    """
+    """Select those of `:queues` that have a pending task, and are not paused. A bookmark skips their dead rows."""
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
     any_task: sa.ColumnElement[Any] = last_pending(tasks, name).scalar_subquery()

@@ -1,11 +1,10 @@
-"""Claim tasks, and keep the claims."""
+"""Claim tasks, and renew the claims. `claimable.py` has the query, which locks them with SKIP LOCKED."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 from recovery.errors import Busy
@@ -21,16 +20,15 @@ from recovery.repositories.entries import TASK
 from recovery.repositories.keys import KeyRepository
 from recovery.repositories.limits import LimitRepository, LimitRow
 from recovery.repositories.rows import TaskRow
-from recovery.repositories.short_paths import ClaimedRow, End, ShortPaths
-from recovery.repositories.tasks.bookmarks import lock_next
+from recovery.repositories.short_paths import ShortPaths
+from recovery.repositories.tasks import bookmarks
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.claimable import (
-    LIMITED,
+    Found,
     Search,
     SearchRow,
     claimable_tasks,
     has_many_in_time,
-    queues_parameter,
     tasks_in_time,
 )
 from recovery.repositories.tasks.endings import EndingRepository
@@ -52,12 +50,8 @@ DRAIN_AFTER_SECONDS: Final = 10.0
 QUEUE_FULL: Final = "The queue has as many running tasks as its limit allows. Nothing was changed. Resume again later."
 
 
-class _Limited(Exception):
-    """A search has met a queue with limits, and has locked nothing in it."""
-
-
 class ClaimRepository(Repository):
-    """Claims tasks, and does what a valid claim allows short of an end. `Queue` describes what callers see."""
+    """Claims, renews and resumes tasks. `TaskRepository` describes what callers see."""
 
     subject = TASK
 
@@ -68,103 +62,83 @@ class ClaimRepository(Repository):
         self.numbers: dict[str, int] = {}
         """The row number of each task that this repository has claimed, by its id."""
         self.unaffordable: tuple[Unaffordable, ...] = ()
-        """The tasks that have failed for their budget in place of a claim."""
+        """The tasks that were failed instead of claimed, because their budget is spent."""
         self.limited: set[str] = set()
         """The queues with limits that were asked for. They may have more tasks than were claimed."""
         self.limits = LimitRepository(unit)
-        self._short_claim: Callable[..., list[ClaimedRow]] | None = None
-        """What to run in place of the next search, if that is the first of a claim."""
 
     def claim_batch(
-        self,
-        owner: str,
-        limit: int,
-        queues: Sequence[str] = DEFAULT_QUEUES,
-        *,
-        with_isolated: bool = True,
-        ends: Sequence[End] = (),
+        self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, with_isolated: bool = True
     ) -> list[Claim]:
-        """Claim the tasks that come first. The short path also stores `ends` before that, or raises NotAllEnded."""
+        """Lock the first claimable tasks, and mark them as running. The short path does both in one statement."""
         checked_text(owner, "owner")
+        search = self.new_search(queues, limit, with_isolated=with_isolated)
+        found = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
+        return self.claim_found(owner, search, found or self._run(search))
+
+    def new_search(self, queues: Sequence[str], limit: int, *, with_isolated: bool, limited: bool = False) -> Search:
+        """Check what a claim asks for, and add where its search starts."""
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
-        self._short_claim = partial(ShortPaths(self.unit).claim, owner, ends) if self.unit.has_short_paths else None
-        search = partial(self._search, queues, limit, with_isolated=with_isolated)
-        try:
-            while rows := lock_next(self.unit, queues, limit, search):
-                if isinstance(rows[0], ClaimedRow) and rows[0].lease_until is not None:
-                    return self._claims_on(rows, owner, rows[0].lease_until)
-                if claims := self._claim_locked(rows, owner):
-                    return claims
-        except _Limited:
-            return self._claim_within_limits(owner, limit, queues, with_isolated=with_isolated)
-        return []
+        return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), limited)
 
-    def _claim_within_limits(
-        self, owner: str, limit: int, queues: Sequence[str], *, with_isolated: bool
-    ) -> list[Claim]:
+    def claim_found(self, owner: str, search: Search, found: Found) -> list[Claim]:
+        """Complete a claim, given the result of its first statement."""
+        while (found := self._complete(search, found)).rows:
+            if found.lease_until is not None:
+                return self._claims_on(found.rows, owner, found.lease_until)
+            if claims := self._claim_locked(found.rows, owner):
+                return claims
+            found = self._run(search := search._replace(start={}))  # All of them have failed or expired instead.
+        return self._claim_within_limits(owner, search) if found.is_limited else []
+
+    def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
         """Search each limited queue by itself and the others together, and claim the tasks that come first."""
-        limits = self.limits.lock_for_starts(queues)
+        limits, with_isolated = self.limits.lock_for_starts(wanted.queues), wanted.with_isolated
         self.limited.update(limits)
-        searches: dict[tuple[str, ...], int] = {
-            (queue,): min(limit, row.starts())
+        counts: dict[tuple[str, ...], int] = {
+            (queue,): min(wanted.limit, row.starts())
             for queue, row in limits.items()
             # Workers leave the next start to a task that has waited too long to run alone.
             if row and (with_isolated or row.now - (row.isolated_since or row.now) < DRAIN_AFTER_SECONDS)
         }
-        if others := tuple(queue for queue in queues if queue not in limits):
-            searches[others] = limit
+        if others := tuple(queue for queue in wanted.queues if queue not in limits):
+            counts[others] = wanted.limit
         while True:
-            rows: list[SearchRow] = []
-            for names, count in searches.items():
-                search = partial(self._search, names, count, with_isolated=with_isolated, knows_limits=True)
-                rows += lock_next(self.unit, names, count, search)
-            claims = self._claim_locked(_in_order(rows)[:limit], owner, limits)
+            searches = (self.new_search(*it, with_isolated=with_isolated, limited=True) for it in counts.items())
+            rows = [row for search in searches for row in self._complete(search, self._run(search)).rows]
+            claims = self._claim_locked(_in_order(rows)[: wanted.limit], owner, limits)
             if claims or not rows:
                 return claims
 
-    def _search(
-        self,
-        queues: Sequence[str],
-        limit: int,
-        bookmark: Mapping[str, Any],
-        *,
-        with_isolated: bool,
-        knows_limits: bool = False,
-    ) -> list[SearchRow]:
-        """Lock up to `limit` tasks, with one statement for each priority. Overdue tasks are updated first.
+    def _run(self, search: Search, **changes: Any) -> Found:
+        """Run one statement of a search. It locks tasks of one priority."""
+        statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
+        return Found.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
-        Raises _Limited, unless the caller `knows_limits`.
-        """
-        dialect = self.connection.dialect.name
-        kind = Search(len(queues) == 1, bool(bookmark), knows_limits)
-        parameters = {"queues": queues_parameter(queues), "with_isolated": with_isolated, **bookmark}
-        rows: list[SearchRow] = []
-        priority_max, even_if_overdue = PRIORITY_MAX, False
-        while priority_max >= 0:
-            search = {"limit": limit - len(rows), "priority_max": priority_max, "even_if_overdue": even_if_overdue}
-            short_claim, self._short_claim = self._short_claim, None
-            if short_claim is None:
-                rows += self.fetch(SearchRow, claimable_tasks(self.tables, dialect, kind), **parameters, **search)
-            else:
-                rows += short_claim({**parameters, **search}, kind)
-            if rows[-1].has_overdue is None:
-                break
-            next_search = rows.pop()
-            if next_search.priority == LIMITED:
-                if next_search.has_overdue:  # A full queue gets the slots of expired leases back.
-                    self.leases.try_to_update_overdue(self._update_overdue)
-                raise _Limited
-            if next_search.has_overdue and not (even_if_overdue or rows):
-                has_more = self.leases.try_to_update_overdue(self._update_overdue)
-                if has_more and self.execute(has_many_in_time(self.tables)).first() is None:
-                    wanted = {"queues": json.dumps(queues), "with_isolated": with_isolated, "limit": limit}
-                    rows = self.fetch(SearchRow, tasks_in_time(self.tables, dialect), **wanted)
+    def _complete(self, search: Search, found: Found) -> Found:
+        """Lock further tasks until there are enough: in lower priorities, and then before the bookmark."""
+        rows, has_updated = found.rows, False
+        while len(rows) < search.limit:
+            if found.has_overdue and not (has_updated or rows):  # Their tasks may come first, or free a slot.
+                has_updated, has_more = True, self.leases.try_to_update_overdue(self._update_overdue)
+                if has_more and not found.is_limited and self.execute(has_many_in_time(self.tables)).first() is None:
+                    wanted = search.parameters() | {"queues": json.dumps(search.queues)}
+                    rows = self.fetch(SearchRow, tasks_in_time(self.tables, self.connection.dialect.name), **wanted)
                     break
-                priority_max, even_if_overdue = PRIORITY_MAX, True
-            else:
-                priority_max, even_if_overdue = next_search.priority, even_if_overdue or bool(rows)
-        return _in_order(rows)
+                found = found._replace(next_priority=PRIORITY_MAX)
+            if found.is_limited:
+                return found
+            if found.next_priority is None:
+                break
+            further = {"limit": search.limit - len(rows), "priority_max": found.next_priority}
+            found = self._run(search, **further, even_if_overdue=has_updated or bool(rows))
+            rows += found.rows
+        if search.start and len(rows) < search.limit:
+            return self._complete(from_start := search._replace(start={}), self._run(from_start))
+        rows = _in_order(rows)
+        bookmarks.move(self.unit, search.queues, rows, search.limit, search.start)
+        return Found(rows, found.lease_until)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
         self.endings.update_overdue(KeyRepository(self.unit).without_locked_keys(rows))
@@ -205,7 +179,7 @@ class ClaimRepository(Repository):
         return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
 
     def _claims_on(self, rows: Sequence[ClaimableTaskRow], owner: str, lease_until: float) -> list[Claim]:
-        """Return the claims on rows that the short path has claimed before anybody has read their payloads."""
+        """Return the claims that the short path has made. If a payload is unreadable, start over without that path."""
         claims = [as_claim(row, owner, lease_until, decoded(row.payload)) for row in rows]
         if any(claim.payload is UNREADABLE for claim in claims):
             raise NeedsLongPath
@@ -233,14 +207,14 @@ class ClaimRepository(Repository):
         return replace(claim, lease_until=lease_until)
 
     def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
-        """Renew a claim even if its lease has expired. One that ends in this transaction needs no slot."""
+        """Renew a claim even if its lease has expired. If this transaction also ends it, it needs no slot."""
         row = checked_resumable(self.leases.lock_one(checked_claim(claim).task_id), claim)
         if needs_slot and not self.limits.try_to_resume(row):
             raise Busy(QUEUE_FULL)
         return replace(claim, fence=row.fence + 1, lease_until=self.leases.resume_row(row))
 
     def checkpoint(self, claim: Claim, data: str) -> None:
-        """Store something for later claims, in place of the last one."""
+        """Store a checkpoint, replacing the previous one."""
         row = self.leases.lock_claimed(claim)
         self.replace_row(self.tables.checkpoints, "number", {"number": row.number, "data": data})
 

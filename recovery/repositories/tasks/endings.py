@@ -74,7 +74,10 @@ class EndingRepository(Repository):
     def finish(self, items: Sequence[Finish | Verdict]) -> list[Verdict]:
         """End the tasks of valid claims as done, and return a verdict for each item. An item may already be one."""
         finishes = [item for item in items if not isinstance(item, Verdict)]
-        done = self._finish_usual(finishes) if self.unit.has_short_paths else ()
+        done: Collection[str] = ()
+        if self.unit.has_short_paths and are_different(item.claim for item in finishes):
+            ends = [End(claim, result) for claim, result, then in finishes if not then and may_end(claim)]
+            done = ShortPaths(self.unit).finish(ends) if ends else ()
         task_ids = [item.claim.task_id for item in finishes if not (done and item.claim.task_id in done)]
         rows = self.leases.lock(task_ids, skip_locked=bool(done))
         if done and len(rows) < len(task_ids):  # To wait now, out of the order of locks, could end in a deadlock.
@@ -102,11 +105,6 @@ class EndingRepository(Repository):
             verdicts.append(Verdict(claim.task_id, None if error else states.DONE, error))
         self.finish_rows(list(finished.values()), are_keys_locked=False)
         return verdicts
-
-    def _finish_usual(self, items: Sequence[Finish]) -> Collection[str]:
-        """Return the ids of the tasks that the short path has ended."""
-        ends = [End(claim, result) for claim, result, then in items if not then and may_end(claim)]
-        return ShortPaths(self.unit).finish(ends) if ends and are_different(item.claim for item in items) else ()
 
     def finish_rows(self, finished: Sequence[Finished], *, are_keys_locked: bool) -> None:
         """Send the messages that follow from locked tasks, and end the tasks as done.

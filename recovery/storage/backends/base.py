@@ -85,7 +85,7 @@ class Listener(Protocol):
 
 
 class Backend(Protocol):
-    """One database system. The two are in `postgresql.py` and `sqlite.py`.
+    """One database system. The two are in `postgresql/backend.py` and `sqlite/backend.py`.
 
     `connection` is a connection of SQLAlchemy, `driver` the driver's own.
     """
@@ -99,6 +99,8 @@ class Backend(Protocol):
     """Whether one statement can write several tables."""
     async_library: str
     """What to install for asyncio."""
+    execute: Callable[..., Rows]
+    """`compiled.execute` with this database's driver: it takes a connection, a statement and its parameters."""
 
     def checked_url(self, url: sa.URL) -> sa.URL:
         """Return the URL with the driver. Raises Misconfigured for one that cannot be used."""
@@ -222,10 +224,6 @@ class Backend(Protocol):
 
     def listener(self, pooled: sa.PoolProxiedConnection) -> Listener | None:
         """Make a listener of a connection that nothing else uses. Return None if it cannot be one."""
-        ...
-
-    def execute(self, connection: sa.Connection, statement: sa.Executable, parameters: Mapping[str, Any]) -> Rows:
-        """Run a statement of Core. See `compiled` for one that is built once."""
         ...
 
     def insert(self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]) -> Rows:

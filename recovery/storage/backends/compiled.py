@@ -61,7 +61,7 @@ def built_once(statement: sa.Executable) -> sa.Executable:
     return statement
 
 
-def execute(driver: Driver, connection: sa.Connection, statement: Any, parameter_sets: Sequence[Parameters]) -> Rows:
+def execute(driver: Driver, connection: sa.Connection, statement: Any, *parameter_sets: Parameters) -> Rows:
     """Run a statement once for each set of parameters. All sets have the same names."""
     options = connection.get_execution_options()
     if BEGIN_OPTION in options and options[BEGIN_OPTION].is_unobserved and not options.get("schema_translate_map"):
@@ -76,7 +76,7 @@ def execute(driver: Driver, connection: sa.Connection, statement: Any, parameter
             except BaseException:  # For example from a signal handler. The statement may still be running.
                 connection.invalidate()
                 raise
-    result = connection.execute(statement, parameter_sets)
+    result = connection.execute(statement, list(parameter_sets))
     if not result.returns_rows:
         return Rows((), (), result.rowcount)
     rows = result.all()
