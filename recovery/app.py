@@ -40,6 +40,7 @@ _OPTION_REMEDIES: Final = {
     "autoretry_for": "Every exception is retried, unless its class is listed in permanent=.",
     "default_retry_delay": "Use backoff=.",
     "retry_backoff": "Use backoff=.",
+    "rate_limit": 'Limit the function\'s queue, as in: app.get_queue().limit("mail", rate="10/s")',
     "time_limit": "Use timeout_seconds=.",
     "soft_time_limit": "Use timeout_seconds=.",
 }

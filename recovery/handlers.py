@@ -52,6 +52,7 @@ __all__ = [
 ]
 
 Handler = Callable[..., Any]
+SQLITE_LOCKED: Final = "database is locked. SQLite has one writer at a time, which may be this task's own session"
 MEMBERS_MAX: Final = 5
 """How many exceptions of a group are shown."""
 TRACEBACK_VARIABLE: Final = "RECOVERY_TRACEBACK"
@@ -308,6 +309,8 @@ def reason(error: BaseException) -> str:
     if isinstance(error, BaseExceptionGroup):
         return _listed(error, reason, "; ")
     text = "from a database" if is_database_error(error) else safe_text(error)
+    if getattr(getattr(error, "orig", error), "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+        text = SQLITE_LOCKED
     place = origin(error).partition(" at ")[2]
     return type(error).__name__ + (f": {text}" if text else "") + (f" (at {place})" if place else "")
 

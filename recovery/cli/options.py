@@ -177,7 +177,7 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
         command = suggested("migrate", **options)
         if " --url " not in command:
             text = text.replace("Create it with:", "Name another with --url or RECOVERY_URL, or create it with:")
-        raise SchemaMismatch(re.sub(r"recovery migrate( --\S+ \w+)*", lambda _: command, text)) from error
+        raise SchemaMismatch(re.sub(r"recovery migrate( --.*)?", lambda _: command, text)) from error
     except OSError as error:
         raise Misconfigured(f"{shown(url)} cannot be opened: {error.strerror}.") from error
 

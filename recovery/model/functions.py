@@ -9,7 +9,19 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property, partial, reduce, update_wrapper
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Optional,
+    ParamSpec,
+    Protocol,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
@@ -227,6 +239,8 @@ class TaskFunction(Generic[C, P, R]):
         for name, parameter in self._signature.parameters.items():
             try:
                 kind = evaluated(parameter.annotation, self.function)
+                if parameter.default is None and kind not in (Parameter.empty, Any):  # As in `user_id: int = None`.
+                    kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
                 reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"

@@ -1,7 +1,7 @@
 """What tasks and replies have in common: somebody claims a row, and the claim is valid for a limited time.
 
 Every method locks the rows, reads the clock, decides in Python, and writes. The clock is read after the lock, because a
-lease can end while a lock is waited for. SQLite has no row locks: there, BEGIN IMMEDIATE has locked the whole file.
+lease can end while a lock is waited for. SQLite has no row locks: there, the transaction holds the only write lock.
 """
 
 from __future__ import annotations
@@ -256,7 +256,7 @@ def claimable_rows(
     has_bookmark: bool = False,
     columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Lock the first `:limit` rows that can be claimed now, and fulfil the conditions. They also get `columns`.
+    """Lock the first `:limit` replies or notices that are claimable and meet the conditions. They also get `columns`.
 
     Without `:even_if_overdue`, there are none while any row is overdue.
     """

@@ -14,7 +14,7 @@ from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings, SettingsArguments, url_or_default
 from recovery.storage.transactions import Transactions
 from recovery.storage.upgrades import release_905cba8
-from recovery.storage.urls import read_url
+from recovery.storage.urls import migrate_command, read_url
 
 
 class Database:
@@ -150,8 +150,7 @@ def check_schema(connection: sa.Connection, tables: Tables) -> None:
     The tables of a newer release say in `oldest_usable` which revision a program must know at least.
     """
     revision = stored_revision(connection, tables)
-    options = {"--table-prefix": tables.prefix, "--schema": tables.schema}
-    command = " ".join(["recovery migrate", *(f"{flag} {name}" for flag, name in options.items() if name)])
+    command = migrate_command(connection.engine.url, table_prefix=tables.prefix or None, schema=tables.schema)
     remedy = f"Upgrade with your application's Alembic if it manages them, or run: {command}"
     if revision is None:
         reason = backends.backend_of(connection).explain_missing(connection, tables.version)

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
+from recovery.model.suggestions import suggested
 from recovery.storage.log import warn_once
 
 UNREADABLE: Final = (
@@ -74,3 +75,9 @@ def without_secrets(url: str | sa.URL) -> str:
     return parts.set(
         query={name: parts.query[name] for name in ("host", "port") if name in parts.query}
     ).render_as_string()
+
+
+def migrate_command(url: sa.URL, **options: str | None) -> str:
+    """Return the command that migrates this database. Without `--url`, it would act on the default file."""
+    public = read_url(without_secrets(url))._replace(password=None)
+    return suggested("migrate", url=public.render_as_string() if url.database else None, **options)

@@ -58,26 +58,40 @@ def _empty_database() -> bytes:
 
 
 def run_claimable(
-    queue: Queue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
+    queue: Queue,
+    handler: Handler | App,
+    *,
+    queues: Sequence[str] | None = None,
+    hooks: bool = True,
+    schedules: bool = True,
 ) -> list[Outcome]:
     """Run every task that is claimable now, and any follow-up tasks. Return the outcome of each attempt.
 
     The clock does not move. To reach a retry or a delayed task, advance the clock and call this again. `hooks=False`
-    skips the App's `on_start` and `on_stop` hooks.
+    skips the App's `on_start` and `on_stop` hooks. Schedules fire as in a worker, unless you pass `schedules=False`.
     """
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run(drain=True)
+    worker = _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
+    worker.chores.fires_schedules = schedules
+    worker.run(drain=True)
     return outcomes
 
 
 async def run_claimable_async(
-    queue: Queue | AsyncQueue, handler: Handler | App, *, queues: Sequence[str] | None = None, hooks: bool = True
+    queue: Queue | AsyncQueue,
+    handler: Handler | App,
+    *,
+    queues: Sequence[str] | None = None,
+    hooks: bool = True,
+    schedules: bool = True,
 ) -> list[Outcome]:
     """Like `run_claimable`, for an async test. The handlers share the test's event loop."""
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    await _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append).run_async(drain=True)
+    worker = _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
+    worker.chores.fires_schedules = schedules
+    await worker.run_async(drain=True)
     return outcomes
 
 

@@ -26,6 +26,8 @@ MARGIN_SECONDS: Final = 0.01
 class Chores:
     """Stores and fires schedules at each whole minute, and sweeps once a minute. The service fires and sweeps too."""
 
+    fires_schedules = True
+
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue, self._clock = queue, queue.settings.clock
         self._declared = DeclaredSchedules(queue, functions)
@@ -35,6 +37,9 @@ class Chores:
     def fire_if_due(self) -> None:
         """Fire the schedules, unless that was done in this minute."""
         if (began := self._now()) < self._fire_at:
+            return
+        if not self.fires_schedules:
+            self._fire_at = math.inf
             return
         try:
             wait_seconds = min(self._declare(), self._queue.runtime.fire_schedules().next_seconds)

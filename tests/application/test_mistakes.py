@@ -17,7 +17,7 @@ def test_missing_or_old_tables(database_url, engine, change):
     """An application that manages the tables with its own Alembic is not sent to `recovery migrate` alone."""
     with engine.begin() as connection:
         connection.exec_driver_sql(change)
-    with pytest.raises(SchemaMismatch, match=r"your application's Alembic.*recovery migrate$"):
+    with pytest.raises(SchemaMismatch, match=r"your application's Alembic.*recovery migrate --url [^*]+$"):
         Queue.open(database_url)
 
 

@@ -382,3 +382,38 @@ def test_4_22_an_interrupted_function_leaves_its_context_and_runs_again(queue, a
     queue.retry(task_id)
     run_claimable(queue, app)
     assert (queue.wait(task_id, 0).result, events) == (7, ["left", "left"])
+
+
+def test_4_20_a_parameter_whose_default_is_none_takes_none(queue, app):
+    @app.task
+    def f(n: int = None, due: date = None):  # noqa: RUF013 - as many applications write it
+        return [n, str(due)]
+
+    acks = [queue.send(f.message(*arguments)) for arguments in ((None, None), (1, date(2030, 1, 2)))]
+    run_claimable(queue, app)
+    assert [queue.task(ack.task_id).result for ack in acks] == [[None, "None"], [1, "2030-01-02"]]
+    with pytest.raises(InvalidEnvelope, match=r"must be Optional\[int\]"):
+        f.message("1")
+
+
+def test_a_test_can_leave_out_the_schedules(queue, app, clock):
+    @app.task(cron="* * * * *")
+    def poll(): ...
+
+    run_claimable(queue, app)
+    clock.advance(60)
+    assert (len(run_claimable(queue, app, schedules=False)), len(run_claimable(queue, app))) == (0, 1)
+
+
+@only_sqlite
+def test_5_7_the_reason_says_that_sqlite_was_locked(queue, app, engine):
+    @app.task(max_attempts=1)
+    def f():
+        with engine.connect() as first, engine.connect() as second:
+            second.exec_driver_sql("PRAGMA busy_timeout = 1")
+            for connection in (first, second):
+                connection.exec_driver_sql("CREATE TABLE secret (id)")
+
+    task_id = queue.send(f.message()).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).reason.startswith("OperationalError: database is locked. SQLite has one writer")

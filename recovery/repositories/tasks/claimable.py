@@ -1,4 +1,4 @@
-"""The query that finds and locks the next tasks of some queues (clause 3.3).
+"""The query that finds and locks the next tasks of some queues (clause 3.3 of the contract).
 
 In its plain form, it is:
 
@@ -16,10 +16,10 @@ are no longer pending. SQLite has no row locks and omits the last line: there, a
 
 Each addition keeps the query from reading rows that it cannot take, or saves a statement:
 
-- `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
-- `queues` drops empty and paused queues. `_merged` merges the rest, so that only the tasks that are taken get locked.
-- `checks` stops the search if a queue has limits, or if a lease or deadline has passed. `claims.py` handles both.
-- A bookmark starts the search behind PostgreSQL's dead rows: see `bookmarks.py`.
+- The CTE `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
+- The CTE `queues` drops empty and paused queues. `_merged` merges the rest, so that only claimed tasks get locked.
+- The CTE `checks` stops the search if a queue has limits, or a lease or deadline has passed: see `claims.py`.
+- A bookmark starts the search after PostgreSQL's dead rows: see `bookmarks.py`.
 - A last row without a task says how the search goes on: see `Found`.
 """
 
@@ -118,7 +118,7 @@ class Found(NamedTuple):
 def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
     """Lock the first `:limit` tasks of `:queues` in the highest priority up to `:priority_max` that has any.
 
-    Without `:even_if_overdue`, there are none while any task is overdue. With a bookmark, see `Bookmark.parameters`.
+    Without `:even_if_overdue`, there are none while any task is overdue. With a bookmark, see `bookmarks.start_of`.
     """
     tasks: Any = tables.tasks.alias("t")  # psycopg parses a statement of over 4,096 characters again each time.
     has_bookmark = form.has_bookmark
@@ -215,7 +215,7 @@ def _columns(tasks: Any, dialect: str) -> list[sa.ColumnElement[Any]]:
 
 
 def _locked(rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Add FOR NO KEY UPDATE SKIP LOCKED."""
+    """Add FOR NO KEY UPDATE SKIP LOCKED, which is what SQLAlchemy makes of these options. It omits that on SQLite."""
     return rows.with_for_update(key_share=True, skip_locked=True)
 
 

@@ -70,22 +70,24 @@ class ClaimRepository(Repository):
     def claim_batch(
         self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, with_isolated: bool = True
     ) -> list[Claim]:
-        """Lock the first claimable tasks, and mark them as running. The short path does both in one statement."""
+        """Lock the first claimable tasks, and mark them as running. On PostgreSQL, one statement usually does both."""
         checked_text(owner, "owner")
         search = self.new_search(queues, limit, with_isolated=with_isolated)
         found = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
-        return self.claim_found(owner, search, found or self._run(search))
+        return self.claim_found(owner, search, self._run(search) if found is None else found)
 
-    def new_search(self, queues: Sequence[str], limit: int, *, with_isolated: bool, limited: bool = False) -> Search:
+    def new_search(
+        self, queues: Sequence[str], limit: int, *, with_isolated: bool, applies_limits: bool = False
+    ) -> Search:
         """Check what a claim asks for, and add where its search starts."""
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
-        return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), limited)
+        return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def claim_found(self, owner: str, search: Search, found: Found) -> list[Claim]:
         """Complete a claim, given the result of its first statement."""
-        while (found := self._complete(search, found)).rows:
-            if found.lease_until is not None:
+        while (found := self._lock_more(search, found)).rows:
+            if found.lease_until is not None:  # The short path has claimed them.
                 return self._claims_on(found.rows, owner, found.lease_until)
             if claims := self._claim_locked(found.rows, owner):
                 return claims
@@ -105,18 +107,18 @@ class ClaimRepository(Repository):
         if others := tuple(queue for queue in wanted.queues if queue not in limits):
             counts[others] = wanted.limit
         while True:
-            searches = (self.new_search(*it, with_isolated=with_isolated, limited=True) for it in counts.items())
-            rows = [row for search in searches for row in self._complete(search, self._run(search)).rows]
+            searches = (self.new_search(*it, with_isolated=with_isolated, applies_limits=True) for it in counts.items())
+            rows = [row for search in searches for row in self._lock_more(search, self._run(search)).rows]
             claims = self._claim_locked(_in_order(rows)[: wanted.limit], owner, limits)
             if claims or not rows:
                 return claims
 
     def _run(self, search: Search, **changes: Any) -> Found:
-        """Run one statement of a search. It locks tasks of one priority."""
+        """Run one statement of a search. It locks tasks of the highest priority that has any, up to `priority_max`."""
         statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
         return Found.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
-    def _complete(self, search: Search, found: Found) -> Found:
+    def _lock_more(self, search: Search, found: Found) -> Found:
         """Lock further tasks until there are enough: in lower priorities, and then before the bookmark."""
         rows, has_updated = found.rows, False
         while len(rows) < search.limit:
@@ -135,7 +137,7 @@ class ClaimRepository(Repository):
             found = self._run(search, **further, even_if_overdue=has_updated or bool(rows))
             rows += found.rows
         if search.start and len(rows) < search.limit:
-            return self._complete(from_start := search._replace(start={}), self._run(from_start))
+            return self._lock_more(from_start := search._replace(start={}), self._run(from_start))
         rows = _in_order(rows)
         bookmarks.move(self.unit, search.queues, rows, search.limit, search.start)
         return Found(rows, found.lease_until)

@@ -1,4 +1,4 @@
-"""How tasks are locked, and which claims on them can be resumed."""
+"""Lock tasks by id or number, and resume claims. `claimable.py` has the search for new tasks."""
 
 from __future__ import annotations
 

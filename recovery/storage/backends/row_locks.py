@@ -1,4 +1,4 @@
-"""Rows as locks: one that may not exist yet, and one that is not worth a long wait."""
+"""Lock a row by upserting it, or with a short timeout."""
 
 from __future__ import annotations
 

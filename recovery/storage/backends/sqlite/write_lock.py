@@ -1,4 +1,4 @@
-"""One writer at a time, and none that waits for ever.
+"""A fair write lock for SQLite, with a timeout.
 
 SQLite's own wait is not fair: it sleeps for longer and longer, while others take the lock again at once. Also, its lock
 is lost when anything in the process closes the file; then two write at a time, and the file is damaged.
