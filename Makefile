@@ -139,7 +139,8 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 
 baselines: setup ## measure all published figures again, also in Docker, in about two hours
 	$(MAKE) bench-peers bench-claims ONLY= OUT=benchmarks/baselines
-	$(BIN)/recovery bench contention end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench contention --sqlite --container --rounds 3 --out benchmarks/baselines
+	$(BIN)/recovery bench end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench cost strategies --sqlite --embedded --rounds 3 --out benchmarks/baselines
 	$(BIN)/recovery bench latency --sqlite --embedded --only recovery,pgqueuer --rounds 5 --out benchmarks/baselines
 	$(BIN)/recovery bench waiting steady --sqlite --embedded --out benchmarks/baselines

@@ -25,7 +25,7 @@ from .scenarios import calls, peers
 from .scenarios.claims.shapes import SHAPES
 
 SCENARIOS = {
-    "contention": "loops and `recovery work` processes that compete for tasks",
+    "contention": "workers that compete for tasks, with and without SKIP LOCKED",
     "strategies": "SKIP LOCKED beside FOR UPDATE and other ways to claim",
     "floor": "`claim` and `finish` beside plain SQL on the driver",
     "round-trips": "how often each call waits for PostgreSQL",
@@ -193,11 +193,21 @@ def run(options: argparse.Namespace) -> None:
                 raise Misconfigured(f"--only leaves no row of {name} on these databases. Add `recovery` to it.")
             if not points:
                 raise Misconfigured(f"{name} needs PostgreSQL here. Add --embedded, --container or --url.")
-            description, joined = str(scenario.__doc__), measure.medians(points)
-            if options.out:
-                report.save(options.out, name, description, points, conditions)
-            lines = (json.dumps({"scenario": name} | point) for point in joined)
-            print("\n".join(lines) if options.json else report.text(name, description, joined, conditions), flush=True)
+            show(name, scenario, points, conditions, options)
+
+
+def show(name: str, scenario: ModuleType, points: list[Point], conditions: str, options: argparse.Namespace) -> None:
+    """Print the report of a scenario, and save it. A scenario may have a `conclusion` and `TERMINAL_COLUMNS`."""
+    description, joined = str(scenario.__doc__), measure.medians(points)
+    conclusion = scenario.conclusion(joined) if hasattr(scenario, "conclusion") else ""
+    if options.out:
+        report.save(options.out, name, description, points, conditions, conclusion)
+    if options.json:
+        print("\n".join(json.dumps({"scenario": name} | point) for point in joined), flush=True)
+        return
+    if hasattr(scenario, "TERMINAL_COLUMNS"):
+        joined = report.with_figures(joined, scenario.TERMINAL_COLUMNS)
+    print(report.text(name, description, joined, conditions, conclusion), flush=True)
 
 
 def scenario_module(name: str) -> ModuleType:

@@ -18,10 +18,10 @@ import sqlalchemy as sa
 from recovery import Misconfigured, Queue
 from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 
-from . import handlers
+from . import handlers, probes
 from .databases import LEASE_SECONDS, Tables, store, unique_name
-from .measure import percentile_ms
-from .workers import Plan, TasksWrong
+from .measure import cpu_use, percentile_ms
+from .workers import Plan, TasksWrong, claim_times, write_lock_wait
 
 POLL_SECONDS = 0.05
 WAIT_SECONDS_MAX = 1800
@@ -38,12 +38,25 @@ class Command:
     connection: sa.Connection
     process: subprocess.Popen[bytes]
     log: IO[bytes]
+    exchanges_file: Path
 
     def run(self, count: int) -> dict[str, float]:
         """Let the workers run so many new tasks, and return the figures."""
         after = self.fill(count)
-        self.empty(after, count)
-        return self.figures(after, count)
+        started = time.monotonic()
+        with cpu_use() as cpu:
+            self.empty(after, count)
+        return self.figures(after, count) | (self._claim_figures(started) | cpu if self.plan.times_claims else {})
+
+    def _claim_figures(self, since: float) -> dict[str, float]:
+        """Work was waiting from the end of the first successful claim until the start of the last one."""
+        claims = [timed for timed in probes.exchanges_since(self.exchanges_file, since) if timed.asked]
+        full = [timed for timed in claims if timed.claimed]
+        first, last = min(timed.finished for timed in full), max(timed.started for timed in full)
+        empty_count = sum(not timed.claimed and first < timed.started and timed.finished < last for timed in claims)
+        figures = claim_times([timed.finished - timed.started for timed in full])
+        figures["empty_claims_percent"] = 100 * empty_count / (empty_count + len(full))
+        return figures | write_lock_wait(self.tables, full)
 
     def fill(self, count: int) -> int:
         """Pause the queue and store tasks, so that all workers begin together. Return the number before the first."""
@@ -116,18 +129,23 @@ def recovery_work(tables: Tables, plan: Plan, workers_url: str | None = None) ->
     arguments = [f"{name}={value}" for name, value in (*options.items(), *(("--queue", name) for name in plan.queues))]
     packages = Path(handlers.__file__).parents[handlers.__name__.count(".")]
     environment = child_environment(RECOVERY_URL=workers_url or tables.workers_url)
-    with tables.queue() as queue, tables.connect() as connection, tempfile.TemporaryFile("a+b") as log:
+    with (
+        tables.queue() as queue,
+        tables.connect() as connection,
+        tempfile.TemporaryFile("a+b") as log,
+        tempfile.NamedTemporaryFile() as exchanges,
+    ):
         earlier = {worker.owner for worker in queue.workers()}
         process = subprocess.Popen(
             [*RECOVERY, "work", *arguments],
             cwd=packages,  # The command finds handlers in its folder.
-            env=environment,
+            env=environment | ({probes.FILE_VARIABLE: exchanges.name} if plan.times_claims else {}),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
         )
         try:
-            command = Command(tables, plan, queue, connection, process, log)
+            command = Command(tables, plan, queue, connection, process, log, Path(exchanges.name))
             command.wait_until(
                 lambda: len({worker.owner for worker in queue.workers()} - earlier) >= plan.processes,
                 "the workers were ready",

@@ -23,6 +23,7 @@ SENDER = "benchmark"
 AUTH = AuthContext(SENDER)
 IMAGE = os.environ.get("RECOVERY_POSTGRES_IMAGE") or "postgres:17"
 NAMES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
+LOOPBACK = "127.0.0.1"
 STORE_AT_ONCE = 1000
 START_SECONDS = 60.0
 DAY_SECONDS = 24 * 3600
@@ -188,7 +189,11 @@ def container(image: str) -> Iterator[Database]:
 
     try:
         # A port that Docker chooses would change with a restart.
-        server = PostgresContainer(image, password=secrets.token_hex(16)).with_bind_ports(5432, free_port()).start()
+        server = PostgresContainer(image, password=secrets.token_hex(16))
+        docker = server.get_docker_client()
+        is_local = docker.host() in ("localhost", LOOPBACK)  # Otherwise, its loopback would be out of reach.
+        server.ports["5432"] = (LOOPBACK if is_local else "", free_port())  # type: ignore[assignment]
+        server.start()
     except DockerException as error:
         raise Misconfigured(f"--container could not start {image} with Docker: {error}") from error
 
@@ -198,7 +203,8 @@ def container(image: str) -> Iterator[Database]:
         _wait_for(url)
 
     try:
-        url = server.get_connection_url(driver=None)
+        is_mapped = docker.get_connection_mode().use_mapped_port
+        url = server.get_connection_url(LOOPBACK if is_local and is_mapped else None, driver=None)
         yield Database("PostgreSQL in a container", url, crash)
     finally:
         server.stop()

@@ -1,10 +1,16 @@
 """The handlers of the `recovery work` that `commands.py` starts."""
 
+import os
 from typing import Any
 
 from recovery.handlers import Later
 
+from . import probes
+
 LATER_SECONDS = 3600
+
+if probes.FILE_VARIABLE in os.environ:
+    probes.record_exchanges(os.environ[probes.FILE_VARIABLE])
 
 
 async def nothing(_payload: Any) -> None:

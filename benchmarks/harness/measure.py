@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
+import os
 import sys
 import textwrap
 import time
@@ -69,6 +71,27 @@ def in_turns(*measurements: Callable[[], R]) -> Iterator[list[R]]:
     for turn in range(TURNS):
         order = -1 if turn % 2 else 1
         yield [measure() for measure in measurements[::order]][::order]
+
+
+@contextlib.contextmanager
+def cpu_use() -> Iterator[dict[str, float]]:
+    """After the block, the dictionary says how busy this machine's cores were. It stays empty except on Linux."""
+    figures: dict[str, float] = {}
+    idle_before, total_before = _cpu_ticks()
+    yield figures
+    idle, total = _cpu_ticks()
+    if total > total_before:
+        figures["cpu_percent"] = 100 - 100 * (idle - idle_before) / (total - total_before)
+
+
+def _cpu_ticks() -> tuple[int, int]:
+    """The idle time, with that spent waiting for a disk, and the total time of the cores that this process may use."""
+    if sys.platform != "linux":
+        return 0, 0
+    cores = {f"cpu{number}" for number in os.sched_getaffinity(0)}
+    lines = map(str.split, Path("/proc/stat").read_text().splitlines())
+    ticks = [list(map(int, fields[:8])) for name, *fields in lines if name in cores]
+    return sum(core[3] + core[4] for core in ticks), sum(map(sum, ticks))
 
 
 def cell(value: object) -> str:

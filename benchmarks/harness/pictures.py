@@ -39,11 +39,21 @@ class Lines:
     same_scale: bool = True
 
 
+CONTENTION = {
+    "tasks_per_second": "Tasks per second",
+    "lock_wait_percent": "Time waiting for locks, %",
+    "claim_p99_ms": "Claim latency (p99), ms",
+}
+WORKER_COLOURS = {
+    "loop": "#7fb0dc",
+    "recovery work": "#1f4e79",
+    "SKIP LOCKED": "#2e8b57",
+    "BEGIN IMMEDIATE": "#2e8b57",
+    "FOR UPDATE": "#c0392b",
+    "advisory lock": "#999999",
+    "optimistic update": "#d9a02b",
+}
 LINES = {
-    "contention": Lines(
-        "panel", "workers", "tasks_per_second", "worker processes", "tasks claimed and finished per second", str,
-        same_scale=False,
-    ),
     "callers": Lines(
         "call", "callers", "calls_per_second", "threads that call at the same time", "calls per second",
         lambda call: f"queue.{call}(…)",
@@ -74,14 +84,14 @@ BARS = {
 
 def draw(name: str, points: list[Point], file: Path) -> None:
     """Draw the picture of a scenario."""
-    if name == "contention":
-        points = [point | {"panel": _contention_panel(point)} for point in points]
-    elif name == "peers":  # Only the workers that are compared, if any were measured.
+    if name == "peers":  # Only the workers that are compared, if any were measured.
         equal = [point | {"panel": _peers_panel(point)} for point in points if "slots" in point]
         points = equal or [point | {"panel": "one process"} for point in points]
     with rc_context(STYLE):
         figure = Figure(layout="constrained")
-        if name == "end-to-end":
+        if name == "contention":
+            _contention(figure, points)
+        elif name == "end-to-end":
             _stages(figure, points)
         elif name == "steady":
             _over_time(figure, points)
@@ -94,10 +104,35 @@ def draw(name: str, points: list[Point], file: Path) -> None:
         figure.savefig(file, dpi=144)
 
 
-def _contention_panel(point: Point) -> str:
-    if point.get("worker", "loop") != "loop":
-        return f"{point['worker']} --slots {point['batch']}"
-    return "Loop, one task at a time" if point["batch"] == 1 else f"Loop, batches of {point['batch']}"
+def _contention(figure: Figure, points: list[Point]) -> None:
+    """A row for each database, and in each panel a line for each way to claim. Large batches would dwarf the rest."""
+    points = [point for point in points if point.get("worker", "loop") != "loop" or point["batch"] == 1] or points
+    databases = _values(points, "database")
+    figure.set_size_inches(11, 0.2 + 2.9 * len(databases))
+    for row, database in zip(figure.subplots(len(databases), 3, squeeze=False), databases, strict=True):
+        own = [point | {"line": _contention_line(point)} for point in points if point["database"] == database]
+        positions = {workers: position for position, workers in enumerate(sorted(_values(own, "workers")))}
+        for axes, (column, title) in zip(row, CONTENTION.items(), strict=True):
+            for line in _values(own, "line"):
+                shown = [point for point in own if point["line"] == line and column in point]
+                x, y = [positions[point["workers"]] for point in shown], [point[column] for point in shown]
+                style = "o-" if line.startswith("recovery") else "s--"
+                colour = WORKER_COLOURS[shown[0].get("worker", "loop")] if shown else OTHERS
+                axes.plot(x, y, style, color=colour, label=line, markersize=4)
+            axes.set_title(title, fontsize=10)
+            axes.set_xticks(range(len(positions)), map(str, positions))
+            axes.set(xlabel="workers", ylim=(-4, 100) if column.endswith("percent") else (0, 1.05 * axes.get_ylim()[1]))
+            axes.yaxis.set_major_formatter("{x:,.0f}")
+            axes.grid(axis="y")
+        row[0].set_ylabel(database, fontweight="bold")
+        row[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), fontsize=9)
+
+
+def _contention_line(point: Point) -> str:
+    worker = point.get("worker", "loop")
+    if worker == "loop":
+        return "recovery, one task at a time" if point["batch"] == 1 else f"recovery, batches of {point['batch']}"
+    return f"{worker} --slots {point['batch']}" if worker == "recovery work" else f"plain SQL: {worker}"
 
 
 def _peers_panel(point: Point) -> str:

@@ -15,7 +15,8 @@ from typing import Any
 
 from recovery import open_engine
 
-from .databases import LEASE_SECONDS, Tables
+from . import probes
+from .databases import LEASE_SECONDS, Database, Tables
 
 FIRST = (
     "FROM {tasks} WHERE state = 'pending' AND queue = 'default' AND available_at <= {now}"
@@ -46,6 +47,11 @@ SQLITE_STRATEGIES = ("BEGIN IMMEDIATE", OPTIMISTIC)
 PARAMETERS = ("owner", "number", "fence", "result")
 
 
+def strategies_of(database: Database) -> tuple[str, ...]:
+    """The ways to claim that a database has."""
+    return SQLITE_STRATEGIES if database.is_sqlite else POSTGRESQL_STRATEGIES
+
+
 @dataclass(frozen=True, slots=True)
 class PlainClaim:
     """A claimed task. `tries` counts the claims that lost to another worker before, and this one."""
@@ -65,6 +71,7 @@ class PlainSql:
         self._engine, self._local = open_engine(tables.url), threading.local()
         self._connections = contextlib.ExitStack()
         self._texts: dict[tuple[str, str, int], str] = {}
+        self._begin = probes.as_lock_wait(self._run)
         self._connect()
 
     def close(self) -> None:
@@ -123,7 +130,7 @@ class PlainSql:
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
-        self._run("BEGIN IMMEDIATE")
+        self._begin("BEGIN IMMEDIATE")
         yield
         self._run("COMMIT")
 

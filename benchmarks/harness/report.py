@@ -33,11 +33,12 @@ def prepare_folder(folder: Path) -> None:
         raise recovery.Misconfigured(reason) from error
 
 
-def save(folder: Path, name: str, description: str, points: list[Point], conditions: str) -> None:
+def save(folder: Path, name: str, description: str, points: list[Point], conditions: str, conclusion: str = "") -> None:
     """Write NAME.json, NAME.png and NAME.md."""
     document = {"scenario": name, "conditions": conditions, "points": points}
     (folder / f"{name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    page = f"# {title(name)}\n\n{description.strip()}\n\n{table(medians(points))}\n\n{conditions}\n"
+    parts = (f"# {title(name)}", description.strip(), conclusion, table(medians(points)), conditions)
+    page = "\n\n".join(filter(None, parts)) + "\n"
     (folder / f"{name}.md").write_text(picture(folder, name, medians(points)) + page, encoding="utf-8")
 
 
@@ -66,12 +67,18 @@ def table(points: Sequence[Point]) -> str:
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
-def text(name: str, description: str, points: Sequence[Point], conditions: str) -> str:
+def text(name: str, description: str, points: Sequence[Point], conditions: str, conclusion: str = "") -> str:
     """The report for a terminal of 80 columns."""
     parts = [title(name), *(_wrapped(paragraph) for paragraph in description.split("\n\n"))]
     for database in dict.fromkeys(point["database"] for point in points):
         parts += [f"{database}:", *_narrow_tables([point for point in points if point["database"] == database])]
-    return "\n\n".join([*parts, _wrapped(conditions)]) + "\n"
+    return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"
+
+
+def with_figures(points: Sequence[Point], names: Sequence[str]) -> list[Point]:
+    """The points with only these measured values, in this order."""
+    keys = ({name: value for name, value in point.items() if not isinstance(value, float)} for point in points)
+    return [own | {name: point[name] for name in names} for own, point in zip(keys, points, strict=True)]
 
 
 def _wrapped(paragraph: str) -> str:

@@ -13,18 +13,20 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cache
 from multiprocessing import forkserver
-from statistics import mean
+from statistics import fmean
 from threading import BrokenBarrierError
 from typing import Any, TypeVar
 
 from recovery import Busy, Fenced, Queue
 from recovery.cli.commands.evaluation.children import child_environment
 
-from . import server
+from . import probes, server
 from .databases import Tables, store, unique_name
-from .measure import percentile_ms
+from .measure import cpu_use, percentile_ms
 from .plain_sql import PlainSql
 
+LOOP, WORK = "loop", "recovery work"
+"""The two kinds of workers, as reports name them."""
 RESULT = {"ok": True}
 EMPTY_ANSWERS_MAX = 3
 START_SECONDS_MAX = 120
@@ -45,6 +47,8 @@ class Step:
     finished: float
     task_ids: tuple[str, ...]
     tries: int = 1
+    """This claim, and those before it that came back empty."""
+    lock_seconds: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,8 @@ class Plan:
     queues: tuple[str, ...] = ("default",)
     handler: str = "nothing"
     strategy: str | None = None
+    times_claims: bool = False
+    """Whether `recovery work` records its exchanges."""
 
 
 @dataclass(frozen=True)
@@ -75,13 +81,14 @@ class Loops:
         task_ids = store(self.queue, count, unique_name(), padding_bytes=self.plan.payload_bytes)
         if self.plan.strategy:  # The library's statements do not depend on statistics.
             server.vacuum(self.tables)
-        by_worker = self.steps()
-        claimed = [task_id for steps in by_worker for step in steps for task_id in step.task_ids]
-        check(self.queue, task_ids, claimed, before)
-        figures = summary(by_worker)
+        with cpu_use() as cpu:
+            by_worker = self.steps()
+        steps = [step for own in by_worker for step in own]
+        check(self.queue, task_ids, [task_id for step in steps for task_id in step.task_ids], before)
+        figures, tries = summary(by_worker), fmean(step.tries for step in steps)
         if self.plan.strategy:
-            figures["tries_per_claim"] = mean(step.tries for steps in by_worker for step in steps)
-        return figures
+            figures["tries_per_claim"] = tries
+        return figures | {"empty_claims_percent": 100 - 100 / tries} | write_lock_wait(self.tables, steps) | cpu
 
     def steps(self) -> list[list[Step]]:
         """Work until no task is left, and return the steps of each thread."""
@@ -117,6 +124,7 @@ _shared: Any = None
 def _remember(*shared: Any) -> None:
     global _shared
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # The parent reports Ctrl-C.
+    probes.time_write_lock()
     _shared = shared
 
 
@@ -147,16 +155,16 @@ def drain(queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str]
     """Claim and finish until nothing is left. One empty answer can mean that other workers hold locks just now."""
     empty_answers = 0
     while empty_answers < EMPTY_ANSWERS_MAX:
-        started = time.monotonic()
+        started, waited = time.monotonic(), probes.lock_seconds()
         claims = _patiently(_claim, queue, owner, batch, queues)
         claimed = time.monotonic()
         if not claims:
             empty_answers += 1
             continue
-        empty_answers = 0
+        tries, empty_answers = empty_answers + getattr(claims[0], "tries", 1), 0
         _patiently(_finish, queue, claims, batch)
         task_ids = tuple(claim.task_id for claim in claims)
-        yield Step(started, claimed, time.monotonic(), task_ids, getattr(claims[0], "tries", 1))
+        yield Step(started, claimed, time.monotonic(), task_ids, tries, probes.lock_seconds() - waited)
 
 
 def _patiently(call: Callable[..., R], *arguments: object) -> R:
@@ -204,15 +212,24 @@ def summary(steps_by_worker: list[list[Step]]) -> dict[str, float]:
     """The speed of all workers together, the time of a claim, and how evenly the tasks were shared out."""
     steps = [step for own in steps_by_worker for step in own]
     seconds = max(step.finished for step in steps) - min(step.started for step in steps)
-    claims = [step.claimed - step.started for step in steps]
     running = [step.finished - step.claimed for step in steps]
     tasks = [sum(len(step.task_ids) for step in own) for own in steps_by_worker]
     return {
         "tasks_per_second": sum(tasks) / seconds,
-        "claim_median_ms": percentile_ms(claims, 50),
-        "claim_p99_ms": percentile_ms(claims, 99),
-        "claim_max_ms": percentile_ms(claims, 100),
+        **claim_times([step.claimed - step.started for step in steps]),
         "running_median_ms": percentile_ms(running, 50),
         "running_p99_ms": percentile_ms(running, 99),
         "fairness": min(tasks) / max(tasks),
     }
+
+
+def claim_times(seconds: Sequence[float]) -> dict[str, float]:
+    """The percentiles of the time that a claim takes."""
+    percents = {"claim_median_ms": 50, "claim_p99_ms": 99, "claim_max_ms": 100}
+    return {name: percentile_ms(seconds, percent) for name, percent in percents.items()}
+
+
+def write_lock_wait(tables: Tables, steps: Sequence[Step] | Sequence[probes.Timed]) -> dict[str, float]:
+    """On SQLite, the share of these transactions' time that it took to get the write lock."""
+    seconds = sum(step.finished - step.started for step in steps)
+    return {"lock_wait_percent": 100 * sum(step.lock_seconds for step in steps) / seconds} if tables.folder else {}

@@ -25,9 +25,9 @@ from recovery.model.queue_limits import RUNNING_MAX
 from ...harness import rows, server
 from ...harness.databases import DAY_SECONDS, Database, Tables
 from ...harness.measure import TURNS, Point, Sizes, in_turns, medians, say
-from ...harness.workers import Plan
+from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
-from .contention import LOOP, WORK, round_trips, started
+from .contention import round_trips, started
 
 QUEUES = (*(f"idle-{number}" for number in range(29)), "default")
 PASSED_SHARE = 0.6

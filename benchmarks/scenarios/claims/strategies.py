@@ -11,15 +11,15 @@ from collections.abc import Iterator
 
 from ...harness.databases import Database
 from ...harness.measure import Point, Sizes, say
-from ...harness.plain_sql import POSTGRESQL_STRATEGIES, SQLITE_STRATEGIES
-from ...harness.workers import Plan
-from .contention import LOOP, compete
+from ...harness.plain_sql import strategies_of
+from ...harness.workers import LOOP, Plan
+from .contention import compete
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     """Measure every strategy with every number of processes."""
     for processes in sizes.processes:
-        for strategy in (*(SQLITE_STRATEGIES if database.is_sqlite else POSTGRESQL_STRATEGIES), None):
+        for strategy in (*strategies_of(database), None):
             plan = Plan(processes, 1, sizes.threads, sizes.payload_bytes, strategy=strategy)
             figures = compete(database, LOOP, plan, max(2, sizes.tasks // 2), sizes.seconds)
             name, workers = strategy or "recovery", processes * sizes.threads

@@ -8,14 +8,17 @@ import sys
 from functools import partial
 from pathlib import Path
 
+import docker
 import pytest
 import sqlalchemy as sa
 
 from benchmarks.__main__ import main
+from benchmarks.harness import databases
 from benchmarks.harness.measure import medians
 from benchmarks.harness.workers import Loops
 from benchmarks.peers import queues
 from benchmarks.scenarios.capacity.steady import verdict
+from benchmarks.scenarios.claims.contention import conclusion
 from recovery import open_engine
 
 SCENARIOS = ("floor", "end-to-end", "callers", "growth")
@@ -50,8 +53,8 @@ def test_every_scenario_writes_its_report_and_removes_its_tables(empty_url, tmp_
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda steps: max(steps, key=len).pop(), "1 of 20 tasks were lost, and 0 were claimed twice."),
-        (lambda steps: steps[0].append(max(steps, key=len)[0]), "0 of 20 tasks were lost, and 1 were claimed twice."),
+        (lambda steps: max(steps, key=len).pop(), "1 of 10 tasks were lost, and 0 were claimed twice."),
+        (lambda steps: steps[0].append(max(steps, key=len)[0]), "0 of 10 tasks were lost, and 1 were claimed twice."),
     ],
     ids=["lost", "claimed twice"],
 )
@@ -88,6 +91,7 @@ def test_the_installed_command_runs_without_a_server(tmp_path):
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert ran.returncode == 0, ran.stderr
     assert re.search(r"SQLite:.*\nloop +2 +100 .*\nrecovery work +2 +10 ", ran.stdout, re.DOTALL)
+    assert re.search(r"No task was lost.*BEGIN IMMEDIATE finished.*waiting\sfor\slocks", ran.stdout, re.DOTALL)
     assert max(map(len, (ran.stdout + ran.stderr).splitlines())) <= 80
     assert list(tmp_path.iterdir()) == []
 
@@ -194,15 +198,40 @@ def measured(capsys, *arguments):
 
 @pytest.mark.release(part="benchmarks")
 def test_contention_reports_what_the_server_has_seen(backend, empty_url, capsys):
-    """Loops and real workers compete. Only PostgreSQL has round trips, lock waits and dead rows."""
+    """Loops, real workers and plain SQL compete. Only PostgreSQL has round trips and dead rows."""
     points = measured(capsys, "contention", "--url", empty_url, *SMALL, "--batch", "1", "--slots", "5")
-    assert [(point["worker"], point["batch"]) for point in points] == [("loop", 1), ("recovery work", 5)]
+    assert [(point["worker"], point["batch"]) for point in points[:2]] == [("loop", 1), ("recovery work", 5)]
+    assert points[2]["worker"] == ("SKIP LOCKED" if backend == "postgresql" else "BEGIN IMMEDIATE")
     assert remains(empty_url) == []
     for point in points:
-        of_server = point.keys() & {"round_trips_per_task", "lock_wait_percent", "dead_rows"}
-        assert len(of_server) == (3 if backend == "postgresql" else 0)
+        assert 0 < point["claim_median_ms"] <= point["claim_p99_ms"]
+        assert 0 <= point["empty_claims_percent"] < 100
+        assert (0 if backend == "postgresql" else 1e-9) <= point["lock_wait_percent"] <= 100
+        assert ("dead_rows" in point) == (backend == "postgresql")
     if backend == "postgresql":
         assert points[0]["round_trips_per_task"] > max(1, points[1]["round_trips_per_task"])
+
+
+@pytest.mark.parametrize(
+    ("locks", "cpu", "verdict"),
+    [
+        (1.0, 97.0, "The limit was the processor, not locks"),
+        (70.0, 40.0, "The limit was locks"),
+        (70.0, 97.0, "The limit was both locks and the processor"),
+        (1.0, 40.0, "Locks were not the limit"),
+        (1.0, None, "Locks were not the limit"),
+    ],
+)
+def test_the_conclusion_of_contention_follows_from_its_figures(locks, cpu, verdict):
+    def point(worker, workers, rate, lock_wait):
+        names = {"database": "PostgreSQL", "worker": worker, "workers": workers, "batch": 1}
+        figures = {"empty_claims_percent": 0.0, "claim_p99_ms": 5.0, "fairness": 1.0, "cpu_percent": cpu}
+        return names | figures | {"tasks_per_second": rate, "lock_wait_percent": lock_wait}
+
+    points = [point("recovery work", 8, 900.0, locks), point("recovery work", 1, 500.0, 0.0)]
+    text = conclusion([*points, point("SKIP LOCKED", 8, 2000.0, 1.0), point("FOR UPDATE", 8, 1000.0, 63.0)])
+    assert "FOR UPDATE reached 50% of that rate. It spent 63% of its time waiting for locks" in text
+    assert f"500 tasks a second with 1 worker, and 900 with 8 workers. {verdict}: " in text
 
 
 @pytest.mark.release(part="benchmarks")
@@ -328,3 +357,11 @@ def test_the_cost_of_a_task_gives_the_estimate(capsys):
         cpu_ms = point["send_cpu_ms"] + point["work_cpu_ms"] + point["purge_cpu_ms"]
         assert point["estimated_tasks_per_second"] == pytest.approx(16 * 0.7 * 1000 / cpu_ms)
         assert point["wal_bytes"] > 500
+
+
+@pytest.mark.release(part="benchmarks")
+def test_a_container_is_published_only_on_loopback():
+    with databases.container(databases.IMAGE) as database:
+        port = sa.make_url(database.url).port
+        published = [each.ports.get("5432/tcp") for each in docker.from_env().containers.list()]
+    assert [{"HostIp": "127.0.0.1", "HostPort": str(port)}] in published
