@@ -58,7 +58,7 @@ def _connection_of(session: Session | scoped_session[Any]) -> sa.Connection:
         return session.connection()
     except sa.exc.UnboundExecutionError as error:
         raise Misconfigured(
-            "The session has no default engine. Give on() the connection to the queue's database: "
+            "The session has no default engine. Pass its connection to the queue's database: "
             'session.connection(bind_arguments={"bind": engine})'
         ) from error
 

@@ -10,6 +10,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 import recovery.repositories
 from recovery import (
     AsyncQueue,
+    Busy,
     Fenced,
     InboxRepository,
     JournalRepository,
@@ -18,6 +19,7 @@ from recovery import (
     PayloadCollision,
     Queue,
     ReceiptRepository,
+    StatementFailed,
     TaskRepository,
 )
 from recovery.testing import run_claimable
@@ -175,3 +177,21 @@ def test_9_18_a_claim_has_no_jit_and_leaves_the_callers_settings(queue, plain_en
         connection.commit()
         assert connection.exec_driver_sql(names).one() == ("on", "on", "auto" if scope else "force_custom_plan")
     assert during == {("off", "off", "force_generic_plan")}
+
+
+def test_9_21_a_commit_inside_apply_is_not_reported_as_no_change(receiver, plain_engine):
+    with Session(plain_engine) as session, pytest.raises(StatementFailed, match="If `apply` committed it"):
+        ReceiptRepository(session).accept("r", "{}", lambda *_: session.commit())
+    assert receiver.seen("r")
+
+
+@only_postgresql
+def test_9_21_lost_prepared_statements_are_not_called_a_deadlock(plain_engine):
+    """As behind a pooler that gives the next transaction another connection."""
+    with plain_engine.connect() as connection:
+        tasks = TaskRepository(connection)
+        for _ in range(7):
+            tasks.claim("w")
+        connection.connection.driver_connection.pgconn.exec_(b"DEALLOCATE ALL")
+        with pytest.raises(Busy, match="prepare_threshold"):
+            tasks.claim("w")

@@ -44,7 +44,8 @@ from recovery.repositories.workflows.questions import QuestionRepository
 class TaskRepository(PublicRepository, FormerTaskMethods):
     """Claims, ends and reads tasks in your transaction. Ending a task also stores its reply.
 
-    Nothing is durable until you commit. Until then, the rows that a call has changed stay locked.
+    Nothing is durable until you commit. Until then, the rows that a call has changed stay locked. On SQLite, even a
+    claim that finds nothing keeps the write lock, so commit after every claim.
     """
 
     def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool | None = None) -> Claim | None:
