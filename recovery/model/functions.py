@@ -6,6 +6,7 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import cached_property, partial, reduce, update_wrapper
@@ -14,7 +15,6 @@ from typing import (
     Any,
     Final,
     Generic,
-    Optional,
     ParamSpec,
     Protocol,
     TypedDict,
@@ -240,7 +240,8 @@ class TaskFunction(Generic[C, P, R]):
             try:
                 kind = evaluated(parameter.annotation, self.function)
                 if parameter.default is None and kind not in (Parameter.empty, Any):  # As in `user_id: int = None`.
-                    kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
+                    with suppress(TypeError):  # `Reader` refuses what is no type.
+                        kind = kind | None
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
                 reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -70,11 +71,15 @@ def session_of(bind: Any) -> Any:
 
 
 def check_same_session(bind: Any, session: object) -> None:
-    """Raise Misconfigured if a scoped session now stands for another session, whose commit would not store our work."""
-    if session_of(bind) is not session:
-        raise Misconfigured(
-            "queue.on() was called for the session of another thread or request. Call it again each time you use it."
-        )
+    """Raise Misconfigured if the current scope has another session, whose commit would not store our work.
+
+    A scope without a session is a helper, as with `asyncio.to_thread`, and works for the one that it was given.
+    """
+    with suppress(RuntimeError):  # Flask has no scope outside a context.
+        if bind is not session and bind.registry.has() and bind() is not session:
+            raise Misconfigured(
+                "queue.on() was called for the session of another thread or request. Call it again for each use."
+            )
 
 
 class SessionSavepoints(Savepoints):

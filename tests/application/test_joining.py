@@ -86,7 +86,7 @@ def test_9_4_an_async_session(run, queue):
             await queue.on(session).receive(envelope("b"), AUTH)
             assert stored(queue) == []
         scoped = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
-        await async_queue.on(scoped).send("mail", {})
+        await asyncio.create_task(async_queue.on(scoped).send("mail", {}))  # A task without a session of its own.
         await scoped.remove()
 
     run(scenario)

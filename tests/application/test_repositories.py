@@ -132,6 +132,7 @@ def test_9_21_a_repository_on_a_scoped_session_joins_the_session_of_each_thread(
     joined = queue.on(session)
 
     def request(number):
+        session.execute(sa.select(1))
         with pytest.raises(Misconfigured, match="another thread or request"):
             joined.receive(envelope("lost"), AUTH)
         inbox.receive(envelope(str(number)), AUTH)

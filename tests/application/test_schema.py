@@ -54,7 +54,7 @@ def test_9_14_beside_a_tenant(database_url, engine):
     [
         ("", None, f"but in '{SCHEMA}'. Name their schema with --schema, schema= or RECOVERY_SCHEMA.$"),
         ("?options=-csearch_path%3Dmissing", None, "^The search path names no schema that exists"),
-        ("", "jobs", "missing.*Alembic.*run: recovery migrate --schema jobs$"),
+        ("", "jobs", "missing.*Alembic.*run: recovery migrate --url [^ *]+ --schema jobs$"),
     ],
 )
 def test_9_14_tables_that_are_not_found(database_url, query, schema, advice):

@@ -392,7 +392,7 @@ def test_4_20_a_parameter_whose_default_is_none_takes_none(queue, app):
     acks = [queue.send(f.message(*arguments)) for arguments in ((None, None), (1, date(2030, 1, 2)))]
     run_claimable(queue, app)
     assert [queue.task(ack.task_id).result for ack in acks] == [[None, "None"], [1, "2030-01-02"]]
-    with pytest.raises(InvalidEnvelope, match=r"must be Optional\[int\]"):
+    with pytest.raises(InvalidEnvelope, match=r"must be int \| None"):
         f.message("1")
 
 
