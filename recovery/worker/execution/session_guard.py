@@ -103,6 +103,7 @@ class _WatchedSession:
         self.session, self._engine, self._task_id, self._stack = session, engine, task_id, stack
         self.has_tried_commit = self._has_lost_changes = self._has_ended = self._saw_write = False
         self._connection: sa.Connection | None = None
+        self._listened_to: set[sa.Connection] = set()
         self._has_written: Callable[[], bool] = bool
         self._listen(session, after_begin=self._after_begin, before_commit=self._before_commit)
         self._listen(session, after_transaction_end=self._after_end)
@@ -132,7 +133,6 @@ class _WatchedSession:
 
     def _listen(self, target: object, **listeners: Callable[..., None]) -> None:
         for event, listener in listeners.items():
-            listener = partial(listener)  # A bound connection comes again with each transaction.
             sa.event.listen(target, event, listener)
             self._stack.callback(sa.event.remove, target, event, listener)
 
@@ -141,8 +141,10 @@ class _WatchedSession:
             self._watch_connection(connection)
 
     def _watch_connection(self, connection: sa.Connection) -> None:
-        self._listen(connection, before_cursor_execute=self._before_statement)
-        self._listen(connection, commit=self._on_commit, rollback=self._on_rollback)
+        if connection not in self._listened_to:  # It can come again, and no statement may be seen twice.
+            self._listened_to.add(connection)
+            self._listen(connection, before_cursor_execute=self._before_statement)
+            self._listen(connection, commit=self._on_commit, rollback=self._on_rollback)
         if connection.engine is not self._engine:
             return
         backend, self._connection = backend_of(connection), connection
