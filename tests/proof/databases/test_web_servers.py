@@ -29,17 +29,17 @@ from tests.proof.environments import ROOT, run
 pytestmark = pytest.mark.release(part="web")
 ORDERS, CLIENTS = 1_000, 12
 WSGI = """
-from store import create_app, db
+from store import create_app, db, jobs
 
 app = create_app()
-queue = app.extensions["queue"]
-queue.counts()  # The example is lazy. This gives the queue a connection before the server forks.
+with app.app_context():
+    jobs.get_queue().counts()  # This gives the queue a connection before the server forks.
 
 
 @app.after_request
 def use_the_queues_own_connections(response):
     db.session.close()
-    assert queue.tasks(limit=1)
+    assert jobs.get_queue().tasks(limit=1)
     return response
 """
 SENDER = """
@@ -165,7 +165,7 @@ def test_9_19_a_patch_that_comes_too_late(database_url):
     [("", "needs real threads"), ("thread=False", "cannot wake each other"), ("thread=False, queue=False", None)],
 )
 def test_9_19_a_worker_whose_app_patches(command, arguments, refusal):
-    """It says why it cannot run before it claims anything, and the remedy works."""
+    """It says why it cannot run before it claims anything. With patched sockets alone, it runs."""
     (command.folder / "patches.py").write_text(PATCHES.format(arguments=arguments))
     with Queue.open(command.url, principal="shop") as queue:
         task_id = queue.send("default", {}).task_id
