@@ -73,10 +73,10 @@ PARTS := repeats versions tortures soaks faults benchmarks web
 test: setup ## run every clause and the races on SQLite and PostgreSQL (5 minutes on two cores)
 	$(PYTEST) -n 4 -m "not slow and not release" --ignore tests/proof $(TESTS)
 
-test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs (15 minutes; see CONTRIBUTING.md)
+test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs (11 minutes; see CONTRIBUTING.md)
 	$(PYTEST) -n 4 -m "slow and not release" $(TESTS) $(OR_NONE)
 
-release-check: $(PARTS:%=release-check-%) ## run all other tests (45 minutes; one part: release-check-PART; SEED=)
+release-check: $(PARTS:%=release-check-%) ## run all other tests (42 minutes; one part: release-check-PART; SEED=)
 
 # A part has few modules, so its tests are spread one by one. Tortures run alone.
 $(PARTS:%=release-check-%): release-check-%: setup

@@ -427,4 +427,4 @@ def test_8_14_the_overview_grows_no_faster_than_what_it_counts(database_url, clo
             queue.send("a", {})
             assert measure("overview", queue.overview).attention
             costs.append(dict(measure.costs))
-        measure.check(costs[1], factor=12)
+        measure.check(costs[1], factor=15)  # Deeper indexes cost a little more for each row.

@@ -47,7 +47,7 @@ COMBINATIONS = {
         "3.14",
         "18",
         "all",
-        ["flask-sqlalchemy", "freezegun", "pydantic-ai-slim", "sqlmodel"],
+        ["flask-sqlalchemy", "freezegun", "gevent", "pydantic-ai-slim", "sqlmodel"],
         (*CORE, *ALEMBIC, *ASYNC_ENGINES, "tests/application/test_engines.py", "tests/worker"),
     ),
 }
