@@ -132,7 +132,7 @@ class App:
     - `session`: a `sessionmaker`, `async_sessionmaker` or `scoped_session`. Its database is the App's, and functions
       with `session=True` get their sessions from it. You can also assign `app.session` later.
     - `url`: the App's database or service, if it has no sessions. With neither, the default of `Queue.open` applies.
-    - `principal`: the name under which the App's functions are sent.
+    - `principal`: the sender name on the tasks that the App sends.
 
     It also takes the other settings of `Queue.open`, such as `attempts_max`, which then hold for its senders and its
     workers. Creating an App connects to nothing.

@@ -324,7 +324,7 @@ class _Survey(Repository):
             yield Concern(kinds.SCHEDULES_ASKING, len(asking), sentence, command, task_ids=task_ids)
 
     def skipping_schedules(self) -> Iterator[Concern]:
-        """Yield the schedules that keep skipping for any other reason why their last task is still open."""
+        """Yield the schedules that skip runs because their last task is still open, but not waiting for an answer."""
         if skipping := [one for one in ScheduleRepository(self.unit).held_up(SKIPS_MIN) if one.question is None]:
             task_ids = tuple(str(schedule.last_task_id) for schedule in skipping[:EXAMPLES_MAX])
             sentence = f"{_schedules(skipping)} will skip every run until an earlier task has ended"

@@ -85,8 +85,8 @@ class ExchangeRepository(Repository):
         if not (ends and exchange.demands) or exchange.isolated_from or any(end.number is None for end in ends):
             return None
         search = self.claims.new_search(exchange.demands[0].queues, exchange.demands[0].limit, with_isolated=False)
-        found = ShortPaths(self.unit).claim(owner, search, ends)
-        return None if found is None else self.claims.claim_found(owner, search, found)
+        result = ShortPaths(self.unit).claim(owner, search, ends)
+        return None if result is None else self.claims.finish_claim(owner, search, result)
 
     def _apply(self, places: Sequence[int], exchange: Exchange, answers: list[Updated]) -> None:
         """Apply the updates at these places, put their answers there, and wake the callers of their tasks."""

@@ -30,7 +30,7 @@ class ReceiptRepository(PublicRepository):
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
         """Store a reply, and call `apply(connection, reply_id, payload)`. If `apply` raises, nothing is stored.
 
-        `apply` must write through the connection that it is given, and must not commit. A duplicate returns
+        `apply` must write through its connection argument, and must not commit. A duplicate returns
         `duplicate=True` without calling it. To use your session instead, omit `apply`, act on the reply yourself unless
         it is a duplicate, and commit both together. Raises PayloadCollision if the id is already stored with a
         different payload.

@@ -20,7 +20,7 @@ from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 from recovery.repositories.base import Repository, check_count
 from recovery.repositories.rows import NumberedRow
-from recovery.repositories.tasks.claimable import ONE, Form, Found, Search, SearchRow, claimable_tasks
+from recovery.repositories.tasks.claimable import ONE, Form, Search, SearchResult, SearchRow, claimable_tasks
 from recovery.storage import topics
 from recovery.storage.backends.compiled import built_once
 from recovery.storage.backends.sql import is_any
@@ -99,7 +99,7 @@ class ShortPaths(Repository):
         self.unit.announce(topics.OUTBOX)
         return {ends[place - 1].claim.task_id for place in places}
 
-    def claim(self, owner: str, search: Search, ends: Sequence[End] = ()) -> Found | None:
+    def claim(self, owner: str, search: Search, ends: Sequence[End] = ()) -> SearchResult | None:
         """Run the first statement of a search, and claim its tasks if no budget or further statement is involved.
 
         The same statement first finishes `ends`. If it cannot finish all of them, it changes nothing and returns None.
@@ -108,11 +108,11 @@ class ShortPaths(Repository):
         values = search.parameters() | ({"ends": _as_lines(ends), "count": len(ends)} if ends else {})
         if not (rows := self.fetch(ClaimedRow, statement, **values, by=owner, seconds=self.settings.lease_seconds)):
             return None
-        found = Found.of(rows, rows[0].lease_until)
-        check_count(rows[0].written, (0 if found.lease_until is None else len(found.rows)) + 2 * len(ends))
+        result = SearchResult.of(rows, rows[0].lease_until)
+        check_count(rows[0].written, (0 if result.lease_until is None else len(result.rows)) + 2 * len(ends))
         if ends:
             self.unit.announce(topics.OUTBOX)
-        return found
+        return result
 
 
 def _as_lines(ends: Sequence[End]) -> str:

@@ -153,9 +153,9 @@ def sent(queue: Methods, to: str | None = None) -> list[Task]:
 
 
 def make_claim(**fields: Any) -> Claim:
-    """Return a claim with which a test can call a function with `claim=True` directly: `export(make_claim(), 7)`.
+    """Return a claim for a test that directly calls a `claim=True` function, as in `export(make_claim(), 7)`.
 
-    It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. No database knows it.
+    It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. It is not stored.
     """
     sender, message_id, now = fields.get("sender", "test"), fields.get("message_id", secrets.token_hex(12)), time.time()
     claim = Claim(canonical.task_id(sender, message_id), "test", 1, 1, {}, now + 60, now + 3_600, sender, message_id)

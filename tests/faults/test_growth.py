@@ -384,7 +384,7 @@ def test_9_20_no_busy_claim_grows_with_dead_rows(database_url, seconds, monkeypa
 @only_postgresql
 @pytest.mark.parametrize("priority", [0, 5])
 def test_9_20_a_queue_that_others_have_emptied_is_not_read_at_each_claim(database_url, seconds, plain_engine, priority):
-    """Its dead rows have the priority of the busy queue, or a higher one. For those, only index pages are read."""
+    """The emptied queue's dead rows have the busy queue's priority or a higher one. They cost only index reads."""
     without_autovacuum(database_url)
     with Queue.open(database_url, principal="me") as queue, plain_engine.connect() as report:
         report.execution_options(isolation_level="REPEATABLE READ").exec_driver_sql("SELECT 1 FROM tasks")

@@ -1,4 +1,4 @@
-"""The release check plants faults by replacing text. This says at once whether a change has moved that text."""
+"""The release check plants faults by replacing text. These tests fail if that text is no longer in the source."""
 
 from tests.proof.test_faults import ROOT, faults
 

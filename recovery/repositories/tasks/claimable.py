@@ -20,12 +20,11 @@ Each addition keeps the query from reading rows that it cannot take, or saves a 
 - The CTE `queues` drops empty and paused queues. `_merged` merges the rest, so that only claimed tasks get locked.
 - The CTE `checks` stops the search if a queue has limits, or a lease or deadline has passed: see `claims.py`.
 - A bookmark starts the search after PostgreSQL's dead rows: see `bookmarks.py`.
-- A last row without a task says how the search goes on: see `Found`.
+- A last row without a task says how the search goes on: see `SearchResult`.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -34,6 +33,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
+from recovery.repositories.base import among_parameter
 from recovery.repositories.leases import has_overdue
 from recovery.repositories.limits import has_limits
 from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, PlacedRow, has_bookmarked_row, place_in, table_id
@@ -86,8 +86,7 @@ class Search(NamedTuple):
 
     def parameters(self) -> dict[str, Any]:
         """Return the parameters of the search's first statement."""
-        queues = self.queues[0] if len(self.queues) == 1 else json.dumps(self.queues)
-        wanted = {"queues": queues, "limit": self.limit, "with_isolated": self.with_isolated}
+        wanted = {**among_parameter("queues", self.queues), "limit": self.limit, "with_isolated": self.with_isolated}
         return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
 
@@ -95,7 +94,7 @@ class SearchRow(ClaimableTaskRow, PlacedRow):
     """A task that a search has locked."""
 
 
-class Found(NamedTuple):
+class SearchResult(NamedTuple):
     """The tasks that a search has locked and, if they are fewer than its limit, how it goes on."""
 
     rows: list[SearchRow]
@@ -107,7 +106,7 @@ class Found(NamedTuple):
     is_limited: bool = False
 
     @classmethod
-    def of(cls, rows: list[Any], lease_until: float | None = None) -> Found:
+    def of(cls, rows: list[Any], lease_until: float | None = None) -> SearchResult:
         """Split the rows of `claimable_tasks` into the tasks and the last row."""
         if (last := rows[-1]).has_overdue is None:
             return cls(rows, lease_until)

@@ -24,8 +24,8 @@ from recovery.repositories.short_paths import ShortPaths
 from recovery.repositories.tasks import bookmarks
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.claimable import (
-    Found,
     Search,
+    SearchResult,
     SearchRow,
     claimable_tasks,
     has_many_in_time,
@@ -73,8 +73,8 @@ class ClaimRepository(Repository):
         """Lock the first claimable tasks, and mark them as running. On PostgreSQL, one statement usually does both."""
         checked_text(owner, "owner")
         search = self.new_search(queues, limit, with_isolated=with_isolated)
-        found = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
-        return self.claim_found(owner, search, self._run(search) if found is None else found)
+        result = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
+        return self.finish_claim(owner, search, self._run(search) if result is None else result)
 
     def new_search(
         self, queues: Sequence[str], limit: int, *, with_isolated: bool, applies_limits: bool = False
@@ -84,15 +84,15 @@ class ClaimRepository(Repository):
         queues = checked_names(queues, "queues")
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
-    def claim_found(self, owner: str, search: Search, found: Found) -> list[Claim]:
+    def finish_claim(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
         """Complete a claim, given the result of its first statement."""
-        while (found := self._lock_more(search, found)).rows:
-            if found.lease_until is not None:  # The short path has claimed them.
-                return self._claims_on(found.rows, owner, found.lease_until)
-            if claims := self._claim_locked(found.rows, owner):
+        while (result := self._lock_more(search, result)).rows:
+            if result.lease_until is not None:  # The short path has claimed them.
+                return self._claims_on(result.rows, owner, result.lease_until)
+            if claims := self._claim_locked(result.rows, owner):
                 return claims
-            found = self._run(search := search._replace(start={}))  # All of them have failed or expired instead.
-        return self._claim_within_limits(owner, search) if found.is_limited else []
+            result = self._run(search := search._replace(start={}))  # All of them have failed or expired instead.
+        return self._claim_within_limits(owner, search) if result.is_limited else []
 
     def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
         """Search each limited queue by itself and the others together, and claim the tasks that come first."""
@@ -113,34 +113,34 @@ class ClaimRepository(Repository):
             if claims or not rows:
                 return claims
 
-    def _run(self, search: Search, **changes: Any) -> Found:
+    def _run(self, search: Search, **changes: Any) -> SearchResult:
         """Run one statement of a search. It locks tasks of the highest priority that has any, up to `priority_max`."""
         statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
-        return Found.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
+        return SearchResult.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
-    def _lock_more(self, search: Search, found: Found) -> Found:
+    def _lock_more(self, search: Search, result: SearchResult) -> SearchResult:
         """Lock further tasks until there are enough: in lower priorities, and then before the bookmark."""
-        rows, has_updated = found.rows, False
+        rows, has_updated = result.rows, False
         while len(rows) < search.limit:
-            if found.has_overdue and not (has_updated or rows):  # Their tasks may come first, or free a slot.
+            if result.has_overdue and not (has_updated or rows):  # Their tasks may come first, or free a slot.
                 has_updated, has_more = True, self.leases.try_to_update_overdue(self._update_overdue)
-                if has_more and not found.is_limited and self.execute(has_many_in_time(self.tables)).first() is None:
+                if has_more and not result.is_limited and self.execute(has_many_in_time(self.tables)).first() is None:
                     wanted = search.parameters() | {"queues": json.dumps(search.queues)}
                     rows = self.fetch(SearchRow, tasks_in_time(self.tables, self.connection.dialect.name), **wanted)
                     break
-                found = found._replace(next_priority=PRIORITY_MAX)
-            if found.is_limited:
-                return found
-            if found.next_priority is None:
+                result = result._replace(next_priority=PRIORITY_MAX)
+            if result.is_limited:
+                return result
+            if result.next_priority is None:
                 break
-            further = {"limit": search.limit - len(rows), "priority_max": found.next_priority}
-            found = self._run(search, **further, even_if_overdue=has_updated or bool(rows))
-            rows += found.rows
+            further = {"limit": search.limit - len(rows), "priority_max": result.next_priority}
+            result = self._run(search, **further, even_if_overdue=has_updated or bool(rows))
+            rows += result.rows
         if search.start and len(rows) < search.limit:
             return self._lock_more(from_start := search._replace(start={}), self._run(from_start))
         rows = _in_order(rows)
         bookmarks.move(self.unit, search.queues, rows, search.limit, search.start)
-        return Found(rows, found.lease_until)
+        return SearchResult(rows, result.lease_until)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
         self.endings.update_overdue(KeyRepository(self.unit).without_locked_keys(rows))

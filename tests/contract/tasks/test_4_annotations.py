@@ -12,7 +12,7 @@ from recovery.testing import run_claimable, sent
 if TYPE_CHECKING:
     from recovery import Claim
 
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy only from Python 3.14")
 
 
 def test_4_18_only_the_types_of_payloads_and_arguments_must_be_known(open_queue):
