@@ -359,3 +359,5 @@ def test_a_long_reader_of_sqlite_does_not_make_each_commit_try_a_checkpoint(data
         assert file.stat().st_size < 1e6
         queue.send("default", {})
         assert file.stat().st_size > 20e6
+        queue.send("default", {})
+        assert Path(f"{file}-wal").stat().st_size <= 16 * 1024 * 1024

@@ -56,7 +56,7 @@ def _lock_for_writing(connection: sa.Connection, driver: Any, files: LockedFiles
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
     execute(driver, "PRAGMA busy_timeout = 0")
 
-    def begin() -> bool:
+    def begin(_has_waited: bool) -> bool:
         return in_transaction(driver) or try_to_begin(driver)
 
     try:

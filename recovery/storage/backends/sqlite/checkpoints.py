@@ -1,4 +1,4 @@
-"""Try fewer checkpoints while the write-ahead log is large.
+"""Try fewer checkpoints while the write-ahead log is large, and shrink it afterwards.
 
 Once the log has 1,000 pages, SQLite tries a checkpoint after every commit. Beside a long reader none succeeds, and each
 try may first sort the whole log. So every commit would be slower than the one before.
@@ -25,6 +25,12 @@ def can_lose_commits(version: tuple[int, ...]) -> bool:
     """Whether a SQLite has the WAL-reset bug, a race between a checkpoint and the write of another connection."""
     has_backport = any(version[:2] == fixed[:2] and version >= fixed for fixed in RACE_ALSO_FIXED_IN)
     return version < RACE_FIXED_IN and not has_backport
+
+
+def limit_log(driver: Any) -> None:
+    """Have SQLite cut a large log back when it starts the log anew, unless the application has chosen a limit."""
+    if execute(driver, "PRAGMA journal_size_limit")[0] < 0:
+        execute(driver, f"PRAGMA journal_size_limit = {LARGE_BYTES}")
 
 
 @dataclass(slots=True)
