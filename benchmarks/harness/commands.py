@@ -95,6 +95,17 @@ class Command:
             "fairness": min(shares) / max(shares) if len(shares) >= self.plan.processes else 0.0,
         }
 
+    def stored_bytes(self, *, with_log: bool) -> int:
+        """The size of all tables and indexes and, on SQLite, perhaps of the write-ahead log."""
+        tables = self.tables
+        if tables.folder and with_log:
+            return sum(file.stat().st_size for file in tables.folder.iterdir())
+        if tables.folder:
+            pages = sa.text("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+            return int(self.read(pages)[0][0])
+        sizes = (sa.func.pg_total_relation_size(table.name) for table in tables.schema.metadata.tables.values())
+        return sum(self.read(sa.select(*sizes))[0])
+
     def wait_until(self, condition: Callable[[], object], what: str) -> None:
         """Poll until something is true."""
         until = time.monotonic() + WAIT_SECONDS_MAX
@@ -110,7 +121,7 @@ class Command:
             self.log.seek(max(0, os.fstat(self.log.fileno()).st_size - 1000))
             raise Misconfigured(f"recovery work has ended:\n{self.log.read().decode(errors='replace').strip()}")
 
-    def read(self, statement: sa.Select) -> list[sa.Row]:
+    def read(self, statement: sa.Executable) -> list[sa.Row]:
         """Read in a transaction of its own."""
         with self.connection.begin():
             return list(self.connection.execute(statement))

@@ -78,6 +78,14 @@ class Tables:
             engine.dispose()
 
     @contextlib.contextmanager
+    def snapshot(self) -> Iterator[None]:
+        """Keep a snapshot open, as a long report does."""
+        with self.connect() as report:
+            report.exec_driver_sql("BEGIN" if self.folder else "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            report.scalar(sa.select(sa.func.count()).select_from(self.schema.pauses))
+            yield
+
+    @contextlib.contextmanager
     def begin(self) -> Iterator[sa.Connection]:
         """A transaction on a connection of its own."""
         with self.connect() as connection, connection.begin():

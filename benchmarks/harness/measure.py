@@ -54,6 +54,7 @@ class Sizes:
     shapes: tuple[str, ...] = ()
     minutes: float = 20.0
     rate: int | None = None
+    holds_snapshot: bool = False
     round: int = 0
     """Which of the `--rounds` this is."""
 

@@ -72,8 +72,10 @@ BARS = {
     "floor": ("ratio", "{work}", "{database}: share of the speed of plain SQL"),
     "round-trips": ("round_trips", "{call}", "{database}: round trips"),
     "cost": ("estimated_tasks_per_second", "{use}", "{database} with 16 cores: tasks per second (an estimate)"),
+    "storage": ("bytes_per_task", "{database}", "Bytes that a finished task takes"),
     "purge": ("ratio", "purge", "{database}: tasks deleted in the time that it takes to end one"),
     "sending": ("tasks_enqueued_per_second", "{queue}", "{database}: tasks sent per second, {callers} at a time"),
+    "senders": ("tasks_sent_per_second", "{processes} processes", "{database}: tasks sent per second"),
     "latency": ("median_ms", "{queue}", "{database}: ms from send to the handler (median)"),
     "waiting": ("tasks_per_second", "{queue}", "{database}: plain tasks per second, --slots {slots}"),
     "fan-out": ("median_ms", "{calls} calls", "{database}: ms for one request (median)"),
@@ -175,17 +177,25 @@ def _lines(figure: Figure, points: list[Point], lines: Lines) -> None:
 
 
 def _over_time(figure: Figure, points: list[Point]) -> None:
-    """The rows and the wait during a long run."""
-    figure.set_size_inches(9.6, 3.6)
-    titles = {"rows": "Rows in tasks", "wait_p99_ms": "99th percentile of the wait, ms"}
-    for axes, (column, title) in zip(figure.subplots(1, 2), titles.items(), strict=True):
-        for database in _values(points, "database"):
-            own = [(point["minute"], point.get(column)) for point in points if point["database"] == database]
-            axes.plot(*zip(*own, strict=True), "o-", color=COLOURS[database], label=database)
-        axes.set(title=title, xlabel="minutes", ylim=(0, 1.05 * axes.get_ylim()[1]))
-        axes.yaxis.set_major_formatter("{x:,.0f}")
-        axes.grid(axis="y")
-    figure.axes[0].legend()
+    """The wait and the size of the tables during a long run, with a row for each database."""
+    databases = _values(points, "database")
+    figure.set_size_inches(11, 0.2 + 2.7 * len(databases))
+    titles = {"wait_p99_ms": "Wait for a worker (p99), ms", "stored_mb": "Stored, MB", "rows": "Rows in tasks"}
+    for row, database in zip(figure.subplots(len(databases), 3, squeeze=False), databases, strict=True):
+        own = [point for point in points if point["database"] == database]
+        minutes = [point["minute"] for point in own]
+        held = [at for at, point in enumerate(own) if "snapshot" in point]
+        for axes, (column, title) in zip(row, titles.items(), strict=True):
+            axes.plot(minutes, [point.get(column) for point in own], "o-", color=COLOURS[database], markersize=3)
+            if held:
+                axes.axvspan(minutes[held[0] - 1], minutes[held[-1]], color="#eeeeee", zorder=0, label="snapshot held")
+            axes.set(xlabel="minutes", ylim=(0, 1.05 * axes.get_ylim()[1]))
+            axes.set_title(title, fontsize=10)
+            axes.yaxis.set_major_formatter("{x:,.0f}")
+            axes.grid(axis="y")
+        row[0].set_ylabel(database, fontweight="bold")
+        if held:
+            row[-1].legend(loc="lower center")
 
 
 def _stages(figure: Figure, points: list[Point]) -> None:

@@ -11,10 +11,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from multiprocessing import forkserver
 from statistics import fmean
-from threading import BrokenBarrierError
+from threading import Barrier, BrokenBarrierError
 from typing import Any, TypeVar
 
 from recovery import Busy, Fenced, Queue
@@ -92,17 +92,28 @@ class Loops:
 
     def steps(self) -> list[list[Step]]:
         """Work until no task is left, and return the steps of each thread."""
-        return [steps for by_thread in self.pool.map(_work, range(self.plan.processes)) for steps in by_thread]
+        workers = [partial(_work, number) for number in range(self.plan.processes)]
+        return [steps for by_thread in self.pool.map(_call, workers) for steps in by_thread]
 
 
 @contextlib.contextmanager
 def loops(tables: Tables, plan: Plan, workers_url: str | None = None) -> Iterator[Loops]:
     """Processes that keep their connections from one run to the next."""
+    own = replace(tables, url=workers_url or tables.workers_url)
+    with tables.queue() as queue, _pool(plan.processes, own, plan) as pool:
+        yield Loops(tables, plan, queue, pool)
+
+
+def processes_together(count: int, function: Callable[..., list[R]], *arguments: object) -> list[list[R]]:
+    """Call a function in so many new processes, with a barrier that they share as its first argument."""
+    with _pool(count, *arguments) as pool:
+        return list(pool.map(_call, [function] * count))
+
+
+def _pool(count: int, *shared: object) -> ProcessPoolExecutor:
     context = multiprocessing.get_context("forkserver")
     _start_fork_server()
-    shared = (context.Barrier(plan.processes), replace(tables, url=workers_url or tables.workers_url), plan)
-    with tables.queue() as queue, ProcessPoolExecutor(plan.processes, context, _remember, shared) as pool:
-        yield Loops(tables, plan, queue, pool)
+    return ProcessPoolExecutor(count, context, _remember, (context.Barrier(count), *shared))
 
 
 def _start_fork_server() -> None:
@@ -134,21 +145,24 @@ def _opened(tables: Tables, strategy: str | None) -> Queue | PlainSql:
     return tables.queue() if strategy is None else PlainSql(tables, strategy)
 
 
-def _work(number: int) -> list[list[Step]]:
-    barrier, tables, plan = _shared
+def _call(function: Callable[..., list[R]]) -> list[R]:
     try:
-        queue = _opened(tables, plan.strategy)
-        barrier.wait(START_SECONDS_MAX)
-        owners = (f"worker-{number}-{thread}" for thread in range(plan.threads))
-        own, *others = (drain(queue, owner, plan.batch, plan.queues) for owner in owners)
-        with ThreadPoolExecutor(plan.threads) as pool:
-            futures = [pool.submit(lambda steps: list(steps), steps) for steps in others]
-            return [list(own), *(future.result() for future in futures)]
+        return function(*_shared)
     except BrokenBarrierError:  # another process failed, and reports why
         return []
     except BaseException:
-        barrier.abort()
+        _shared[0].abort()
         raise
+
+
+def _work(number: int, barrier: Barrier, tables: Tables, plan: Plan) -> list[list[Step]]:
+    queue = _opened(tables, plan.strategy)
+    barrier.wait(START_SECONDS_MAX)
+    owners = (f"worker-{number}-{thread}" for thread in range(plan.threads))
+    own, *others = (drain(queue, owner, plan.batch, plan.queues) for owner in owners)
+    with ThreadPoolExecutor(plan.threads) as pool:
+        futures = [pool.submit(lambda steps: list(steps), steps) for steps in others]
+        return [list(own), *(future.result() for future in futures)]
 
 
 def drain(queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str] = Plan.queues) -> Iterator[Step]:

@@ -4,10 +4,13 @@ On PostgreSQL, the peak is the worker's. On SQLite, sending and deleting need th
 peak counts the time of all three.
 
 The benchmark ages ended tasks past the retention with SQL, and the worker's own purge deletes them. Each row is a
-twentieth of the run, with the most rows that `tasks` had in it. The wait is the time from `send` to the claim. A value
-is level if it has not grown from the third quarter of the run to the fourth: the rows by more than a fifth, or the 99th
-percentile of the wait by more than half. Up to two seconds of tasks and 10 ms count as noise. The worker purges once a
-minute, so a run of under 4 minutes gets no verdict.
+thirtieth of the run, with the most rows that `tasks` had in it. The wait is the time from `send` to the claim. The
+stored size includes indexes, and SQLite's write-ahead log. With `--snapshot`, another transaction holds its snapshot
+for the middle third of the run, as a long report would.
+
+A value is level if it is no higher in the last sixth of the run than in the second: the rows by more than a fifth, or
+the 99th percentile of the wait by more than half. Up to two seconds of tasks and 10 ms count as noise. The worker
+purges once a minute, so a run of under 6 minutes gets no verdict.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
 from itertools import takewhile
 from statistics import median
 
@@ -26,7 +31,7 @@ from recovery import Queue
 
 from ...harness import rows
 from ...harness.commands import Command, recovery_work
-from ...harness.databases import STORE_AT_ONCE, Database, Tables, store, unique_name
+from ...harness.databases import STORE_AT_ONCE, Database, store, unique_name
 from ...harness.measure import Point, Sizes, percentile_ms, say
 from ...harness.workers import Plan, TasksWrong
 from .purge import age_all
@@ -34,13 +39,13 @@ from .purge import age_all
 SLOTS = 500
 PEAK_SHARE = 1 / 3
 PEAK_RUNS, PEAK_TASKS_FACTOR = 3, 5
-WINDOWS = 20
+WINDOWS = 30
+SNAPSHOT_PARTS = range(WINDOWS // 3 + 1, 2 * WINDOWS // 3 + 1)
 SEND_SECONDS, AGE_SECONDS = 0.05, 0.5
 AGED_AT_ONCE = 2000
 ROWS_GROWTH_MAX, WAIT_GROWTH_MAX = 1.2, 1.5
-"""If nothing were deleted, the rows would grow by a third."""
 NOISE_SECONDS, NOISE_MS = 2, 10
-MINUTES_MIN = 4
+MINUTES_MIN = 6
 TOO_SHORT = dict.fromkeys(("rows_level", "wait_level"), "too short to tell")
 
 
@@ -50,13 +55,24 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     rate = sizes.rate or PEAK_SHARE * _peak_rate(database, plan, sizes)
     say(f"{database.name}: sending {rate:,.0f} tasks/s for {sizes.minutes:g} minutes")
     has_ended, points = threading.Event(), []
-    with database.new_tables() as tables, recovery_work(tables, plan) as command, ThreadPoolExecutor(1) as pool:
+    with ExitStack() as stack:
+        if sizes.holds_snapshot:  # It holds back the vacuum of its whole database, so the user's must be another.
+            database = replace(database, url=stack.enter_context(database.new_database()))
+        tables = stack.enter_context(database.new_tables())
+        command = stack.enter_context(recovery_work(tables, plan))
+        pool, report = stack.enter_context(ThreadPoolExecutor(1)), stack.enter_context(ExitStack())
         sending = pool.submit(_send, command.queue, rate, sizes.payload_bytes, has_ended)
         try:
             for point in _windows(command, 60 * sizes.minutes / WINDOWS):
                 wait = f"{point['wait_p99_ms']:,.0f} ms" if "wait_p99_ms" in point else "unknown"
-                say(f"{database.name}, {point['part']}/{WINDOWS}: {point['rows']:,.0f} rows, p99 of the wait {wait}")
-                points.append({"database": database.name, **point})
+                size = f"{point['rows']:,.0f} rows, {point['stored_mb']:,.0f} MB"
+                say(f"{database.name}, {point['part']}/{WINDOWS}: {size}, p99 of the wait {wait}")
+                is_held = sizes.holds_snapshot and point["part"] in SNAPSHOT_PARTS
+                points.append({"database": database.name, **point} | ({"snapshot": "held"} if is_held else {}))
+                if sizes.holds_snapshot and point["part"] + 1 == SNAPSHOT_PARTS[0]:
+                    report.enter_context(tables.snapshot())
+                if point["part"] == SNAPSHOT_PARTS[-1]:
+                    report.close()
                 if sending.done():
                     break
         finally:
@@ -115,7 +131,7 @@ def _windows(command: Command, window_seconds: float) -> Iterator[Point]:
             if (now := time.monotonic()) >= started + part * window_seconds:
                 break
         point = {"part": part, "minute": (now - started) / 60, "tasks_per_second": len(waits) / (now - window_started)}
-        point |= {"rows": float(most_rows), "stored_mb": _stored_bytes(command.tables, command.connection) / 1e6}
+        point |= {"rows": float(most_rows), "stored_mb": command.stored_bytes(with_log=True) / 1e6}
         window_started = now
         yield point | {
             f"wait_{name}_ms": percentile_ms(waits, at) for name, at in (("median", 50), ("p99", 99)) if waits
@@ -144,19 +160,11 @@ def _row_count(command: Command) -> int:
     return int(command.read(sa.select(last - first + 1))[0][0] or 0)
 
 
-def _stored_bytes(tables: Tables, connection: sa.Connection) -> int:
-    if tables.folder:
-        return sum(file.stat().st_size for file in tables.folder.iterdir())
-    sizes = (sa.func.pg_total_relation_size(table.name) for table in tables.schema.metadata.tables.values())
-    with connection.begin():
-        return sum(connection.execute(sa.select(*sizes)).one())
-
-
 def verdict(points: Sequence[Point], rate: float) -> dict[str, str]:
-    """Whether the rows and the wait are level in the second half. A part in which no task ended has no level wait."""
-    third, fourth = points[len(points) // 2 : 3 * len(points) // 4], points[3 * len(points) // 4 :]
-    rows_before, rows_after = (max(point["rows"] for point in quarter) for quarter in (third, fourth))
-    before, after = (median(point.get("wait_p99_ms", math.inf) for point in quarter) for quarter in (third, fourth))
+    """Whether the rows and the wait end as they began. A part in which no task ended has no level wait."""
+    sixths = points[len(points) // 6 : len(points) // 3], points[5 * len(points) // 6 :]
+    rows_before, rows_after = (max(point["rows"] for point in sixth) for sixth in sixths)
+    before, after = (median(point.get("wait_p99_ms", math.inf) for point in sixth) for sixth in sixths)
     is_level = {
         "rows_level": rows_after <= max(ROWS_GROWTH_MAX * rows_before, rows_before + NOISE_SECONDS * rate),
         "wait_level": after < math.inf and after <= max(WAIT_GROWTH_MAX * before, before + NOISE_MS),

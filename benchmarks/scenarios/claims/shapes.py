@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-import sqlalchemy as sa
-
 from recovery import Queue
 from recovery.model.messages import DEFAULT_QUEUE
 from recovery.model.queue_limits import RUNNING_MAX
@@ -66,12 +64,7 @@ def _snapshot(database: Database, sizes: Sizes, baseline: Tables, stack: ExitSta
     # A snapshot holds back the vacuum of its whole database: the baseline's and the user's tables must be elsewhere.
     own = replace(database, url=stack.enter_context(database.new_database()))
     tables = stack.enter_context(own.new_tables())
-    report = stack.enter_context(tables.connect())
-    if database.is_sqlite:
-        report.exec_driver_sql("BEGIN")
-    else:
-        report.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-    report.scalar(sa.select(sa.func.count()).select_from(tables.schema.pauses))
+    stack.enter_context(tables.snapshot())
     for passed in (baseline, tables):
         rows.pass_tasks(passed, max(1, round(PASSED_SHARE * sizes.rows)))
         server.vacuum(passed)
