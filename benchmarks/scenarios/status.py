@@ -1,7 +1,8 @@
 """The time of the command `recovery status` and of the service's first page, beside few and many ended tasks.
 
-Of the ended tasks, 1 % failed two days ago. Half of the replies were delivered, and nobody collects the others. Both
-databases also have 100 waiting tasks and 20 recent failures. They take turns, and each time is a median.
+The ended tasks are those of 7 task functions, and all ended within the last hour. A tenth of them failed, with 3
+different errors. Half of the replies were delivered, and nobody collects the others. Both databases also have 100
+waiting tasks. They take turns, and each time is a median. The page keeps its chart and its rates for a few seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from http.client import HTTPConnection
 from recovery import Misconfigured, open_engine
 from recovery.cli.commands.evaluation.children import RECOVERY, child_environment
 
-from ..harness.databases import DAY_SECONDS, Database, Tables, store
+from ..harness.databases import Database, Tables, store
 from ..harness.measure import Point, Sizes, percentile_ms, say
 from ..harness.postgres import free_port
 from ..harness.workers import TasksWrong
@@ -24,14 +25,17 @@ from ..harness.workers import TasksWrong
 FEW, WAITING, FAILED, TURNS = 1_000, 100, 20, 15
 NUMBERS = (
     "(WITH RECURSIVE numbers(n) AS (SELECT 1001 UNION ALL SELECT n + 1 FROM numbers WHERE n < 1000 + {rows})"
-    " SELECT n, n = n / 100 * 100 AS failed, n = n / 2 * 2 AS sent FROM numbers) AS numbers"
+    " SELECT n, n = n / 10 * 10 AS failed, n = n / 2 * 2 AS sent FROM numbers) AS numbers"
 )
 ENDED = (
     "inbox (number, task_id, sender, message_id, fingerprint, payload, hops)"
-    " SELECT n, 'task-' || n, 'benchmark', 'ended-' || n, 'none', '{{}}', 0",
-    "tasks (number, queue, priority, max_attempts, received_at, deadline, available_at, ended_at, fence, state)"
-    " SELECT n, 'default', 0, 3, {at}, {at}, {at}, {at}, 1, CASE WHEN failed THEN 'failed' ELSE 'done' END",
-    "outbox (number, result, available_at, fence, recipient, state, ended_at) SELECT n, '\"text\"', {at}, 1,"
+    " SELECT n, 'task-' || n, 'benchmark', 'ended-' || n, 'none',"
+    """ '{{"order":' || n || ',"recovery:function":"function_' || (n - n / 7 * 7) || '"}}', 0""",
+    "tasks (number, queue, priority, max_attempts, received_at, deadline, available_at, claimed_at, ended_at, fence,"
+    " state) SELECT n, 'default', 0, 3, {at}, {at}, {at}, {at}, {at} + 1, 1,"
+    " CASE WHEN failed THEN 'failed' ELSE 'done' END",
+    "outbox (number, result, available_at, fence, recipient, state, ended_at) SELECT n,"
+    """ '"KeyError: ' || n || ' (at shop.py:' || (n - n / 3 * 3) || ')"', {at}, 1,"""
     " CASE WHEN sent THEN 'benchmark' ELSE 'waits' END, CASE WHEN sent THEN 'sent' ELSE 'pending' END,"
     " CASE WHEN sent THEN {at} END",
 )
@@ -50,7 +54,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         for _ in range(TURNS):
             for key, view in views.items():
                 began_at = time.perf_counter()
-                if f"{FAILED} failed".encode() not in view():
+                if f"{FAILED + key[1] // 10} failed".encode() not in view():
                     raise TasksWrong(f"{key[0]} does not show the failed tasks.")
                 seconds[key].append(time.perf_counter() - began_at)
     for (name, rows), times in sorted(seconds.items()):
@@ -66,7 +70,7 @@ def _fill(tables: Tables, rows: int) -> None:
     with engine.begin() as connection:
         for insert in ENDED:
             statement = f"INSERT INTO {tables.prefix}{insert} FROM {NUMBERS}"
-            connection.exec_driver_sql(statement.format(rows=rows, at=time.time() - 2 * DAY_SECONDS))
+            connection.exec_driver_sql(statement.format(rows=rows, at=time.time() - 600))
             if engine.dialect.name == "postgresql":  # As autovacuum would have done long ago.
                 connection.exec_driver_sql(f"ANALYZE {tables.prefix}{insert.split()[0]}")
     engine.dispose()

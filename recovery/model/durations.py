@@ -35,3 +35,18 @@ def exact_span(text: str) -> Fraction | None:
     ):
         return None
     return sum((Fraction(number) * UNIT_SECONDS[unit.lower()] for number, unit in parts), Fraction())
+
+
+def ago(seconds: float) -> str:
+    """Return a time span in its largest unit that fits, such as `5 min`."""
+    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit}"
+    return f"{max(0.0, seconds):.0f} s"
+
+
+def span(seconds: float) -> str:
+    """Return a time span, also one of less than a second."""
+    if 0 < seconds < 10:
+        return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
+    return ago(seconds)

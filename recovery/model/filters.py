@@ -14,6 +14,7 @@ from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, one_of, parse_tim
 from recovery.model.states import OPEN, RETRYING, TASK_STATES
 
 PAGE_MAX: Final = 1_000
+COUNTED_MAX: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,9 @@ def criterion(rule: Rule, label: str, usage: str, description: str) -> Any:
 class TaskFilter:
     """A task must meet every criterion that is not None. Raises InvalidEnvelope for a wrong value."""
 
+    text: str | None = criterion(
+        TITLE, "Search", "--text TEXT", "Only tasks with this text in the title, message id, function name or error."
+    )
     search: str | None = criterion(
         TITLE, "Title or message id", "--search TEXT", "Only tasks with this text in the title or the message id."
     )
@@ -46,6 +50,12 @@ class TaskFilter:
     )
     queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks in this queue.")
     function: str | None = criterion(TEXT_KEY, "Function", "--function NAME", "Only tasks of this task function.")
+    error: str | None = criterion(
+        TITLE, "Error", "--error TEXT", "Only tasks with this text in their error. Case-insensitive."
+    )
+    cause: str | None = criterion(
+        TITLE, "Cause", "--cause CAUSE", "Only tasks whose error has this cause, such as 'KeyError at shop.py:12'."
+    )
     state: str | None = criterion(
         one_of((*TASK_STATES, OPEN, RETRYING)), "State", "--state STATE", "Only tasks in this state."
     )

@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Final, Protocol
 
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
-from recovery.model.messages import EVENT_PREFIX, Claim, Task
+from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
 from recovery.model.suggestions import in_quotes
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
 CALL_ID: Final = re.compile(r"recovery:call:\w+:(?:(?P<step>\d+)|named-[\w-]+):(?P<item>\d+)(:\d+)?")
 TEXT_FIELDS: Final = ("prompt", "question")
+ARGUMENT_CHARACTERS, ARGUMENTS_CHARACTERS = 40, 120
 
 
 class Named(Protocol):
@@ -58,6 +60,33 @@ def quoted_label(task: Task) -> str:
     return in_quotes(text) if text == task.message_id else quoted_text(text)
 
 
+def call_of(task: Task) -> str | None:
+    """Return the function of a task with its arguments, shortened. Only lists and a task's own view have these."""
+    if task.function is None:
+        return None
+    named = ((name, value) for name, value in task.payload.items() if name != FUNCTION_KEY)
+    arguments = [f"{name}={_shortened_json(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
+    return f"{task.function}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
+
+
+def _shortened_json(value: object) -> str:
+    text = json.dumps(value[:ARGUMENT_CHARACTERS] if isinstance(value, str | list) else value, ensure_ascii=False)
+    return shortened(text, ARGUMENT_CHARACTERS)
+
+
+def listed_label(task: Task, *, is_quoted: bool = False) -> str:
+    """Return the label for a list: that of a task function has its arguments."""
+    text, call = quoted_label(task) if is_quoted else label(task), call_of(task)
+    if call is None:
+        return text
+    return f"{text} {call}" if task.title is not None else call + text.partition("()")[2]
+
+
+def subject_of(function: str | None, queue: str | None) -> str:
+    """Return what a group of tasks is called."""
+    return f"queue {queue!r}" if function is None else f"{function}()"
+
+
 def asked_text(payload: object) -> str | None:
     """Return the start of a payload's prompt or question, if it has one."""
     texts = map(payload.get, TEXT_FIELDS) if isinstance(payload, dict) else ()
@@ -70,8 +99,7 @@ def logged_name(task: Named) -> str:
         return f"{task.task_id[:12]} {quoted_text(task.title)}"
     if not _has_generated_id(task):
         return in_quotes(task.message_id)
-    identity = task.task_id[:12] if task.message_id.startswith("recovery:") else in_quotes(task.message_id)
-    return f"{identity} in {quoted_text(task.queue)}"
+    return f"{task.task_id[:12]} in {quoted_text(task.queue)}"
 
 
 def _subject(task: Task | Claim) -> str | None:

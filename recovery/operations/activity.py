@@ -1,18 +1,14 @@
-"""How many tasks ended lately, and how long they had waited for a worker. Nothing is changed.
-
-An index or a counter of done tasks would slow down every `finish`. Instead, the newest tasks are read in full and older
-ones are sampled by their numbers, ever more thinly, so the cost grows with the logarithm of the table's size.
-"""
+"""How many tasks ended lately, and how long they had waited for a worker. Nothing is changed."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.operations.sampling import is_work, number_range, samples
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository
 from recovery.storage.clock import NOW
@@ -56,8 +52,7 @@ class Activity:
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
     """Return the last `count` intervals. Expired tasks and those at the hop limit count as failed."""
     tasks = settings.tables.tasks
-    ends = [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
-    row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *ends)).one()
+    row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()
     now, first, last = row
     start = (now // interval_seconds + 1 - count) * interval_seconds
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
@@ -65,7 +60,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     position = (tasks.c.ended_at - start) / interval_seconds
     index = sa.cast(position if connection.dialect.name == "sqlite" else sa.func.floor(position), sa.Integer)
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - tasks.c.available_at))
-    recent = sa.select(index.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent)
+    recent = sa.select(index.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
     # Failures are rare, so a sample would miss them. They have an index.
     is_bad = in_state(tasks, *states.TASK_BAD_ENDS)
@@ -74,7 +69,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     sampled = [states.DONE, *states.TASK_BAD_ENDS]
     if sum(row.tasks for row in failures) <= EXACT_TASKS:
         groups, sampled = [(1, row) for row in failures], [states.DONE]
-    for weight, is_chosen in _samples(tasks, first or 0, last or 0):
+    for weight, is_chosen in samples(tasks, first or 0, last or 0, EXACT_TASKS, SAMPLES):
         groups += [
             (weight, row) for row in connection.execute(_grouped(recent.where(is_chosen))) if row.state in sampled
         ]
@@ -92,19 +87,6 @@ def _grouped(tasks: sa.Select[Any, Any, Any]) -> sa.Executable:
     rows, count = tasks.subquery().c, sa.func.count
     sums = (count().label("tasks"), count(rows.wait).label("claimed"), sa.func.sum(rows.wait).label("waited"))
     return sa.select(rows.slot, rows.state, *sums).group_by(rows.slot, rows.state)
-
-
-def _samples(tasks: sa.Table, first: int, last: int) -> Iterator[tuple[int, sa.ColumnElement[bool]]]:
-    """Yield conditions that choose tasks, each with the number of tasks for which a chosen one stands."""
-    yield 1, tasks.c.number.between(last - EXACT_TASKS + 1, last)
-    top, stride = last - EXACT_TASKS, 7  # Odd strides do not fall in step with batches of a round size.
-    while top >= first:
-        bottom = max(first, top - stride * SAMPLES + 1)
-        # Multiples of the stride stay the same from call to call, so their pages are cached and the bars stand still.
-        numbers = sa.select(sa.cast(top - top % stride, sa.BigInteger).label("number")).cte(recursive=True)
-        numbers = numbers.union_all(sa.select(numbers.c.number - stride).where(numbers.c.number - stride >= bottom))
-        yield stride, tasks.c.number.in_(sa.select(numbers.c.number))
-        top, stride = bottom - 1, 4 * stride + 3
 
 
 def database_time(connection: sa.Connection, settings: Settings) -> float:

@@ -1,6 +1,6 @@
 """What needs attention (clause 8.14): the one answer for `status`, `doctor`, `show`, the page and the metrics.
 
-The database counts, by partial indexes. No query here reads the tasks that are done or the replies that were delivered.
+The database counts, by partial indexes. Only `delays` reads tasks that are done, and only a sample of them.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import json
 import math
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -18,12 +19,15 @@ from recovery.model import overview as kinds
 from recovery.model import states
 from recovery.model.exchange import Declined
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
-from recovery.model.overview import Concern, Overview
+from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern, Overview
 from recovery.model.schedules import Schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
+from recovery.operations.delays import Delays
+from recovery.operations.failure_groups import FailureGroups
 from recovery.operations.listing import list_queues
+from recovery.operations.sampling import number_range
 from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
@@ -37,7 +41,6 @@ from recovery.storage.clock import NOW
 from recovery.storage.schema import WARNING, in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
 
-BAD_END_HOURS: Final = 24
 BAD_ENDS: Final = {
     states.FAILED: "failed",
     states.EXPIRED: "expired",
@@ -46,14 +49,15 @@ BAD_ENDS: Final = {
 STEP_WARNINGS: Final = {
     kinds.STEPS_DIFFER: "differed from stored steps, and may have skipped or repeated an effect,",
     kinds.ONCE_LATE: "had a `once` function that returned too late, and may have run twice,",
+    kinds.EVENT_REPEATED: "got the same event twice, because a loop waits for the same name again,",
 }
+KIND_BY_NOTE: Final[dict[str, str]] = {Note.LATE: kinds.ONCE_LATE, Note.SAME_EVENT: kinds.EVENT_REPEATED}
 COLLECTS_SECONDS: Final = WEEK_SECONDS
 """For how long after its last delivery a recipient is expected to collect its replies."""
 STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
 SKIPS_MIN: Final = 3
 """How many times in a row a schedule has to skip for an open task before it needs attention."""
-EXAMPLES_MAX: Final = 10
 REASON_CHARACTERS: Final = 160
 LARGE_TASKS: Final = 50_000
 
@@ -74,9 +78,13 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     queues = list_queues(connection, settings, with_ended=False)
     workers = [worker for worker in WorkerRepository(Unit(connection, settings)).seen() if worker.is_alive]
     to_deliver, of_replies = survey.replies()
+    delays = Delays(survey.unit, survey.now)
+    served = [status for status in queues if status.waiting and obstacle(status, workers) is None]
     concerns = (
         *survey.questions(queues),
         *_blocked(queues, workers),
+        *(concern for status in served for concern in delays.backlog(status, workers)),
+        *(delays.running_long() if any(status.running for status in queues) else ()),
         *_ignored_limits(queues, workers),
         *survey.declined(queues),
         *survey.failures(None),
@@ -182,9 +190,7 @@ class _Survey(Repository):
         """Yield the tasks that their last worker has given back, because it lacks or has paused their function."""
         if not any(status.waiting or status.later for status in queues):
             return
-        tasks, journal = self.tables.tasks, self.tables.journal
-        is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
-        last_kind = sa.select(journal.c.kind).where(*is_last).limit(1).scalar_subquery()
+        tasks, last_kind = self.tables.tasks, self._last_kind()
         was_given_back = in_state(tasks, states.PENDING) & tasks.c.last_error.is_not(None)
         left_behind: list[Concern] = []
         for kind in Declined:
@@ -194,6 +200,12 @@ class _Survey(Repository):
                 if kind is Declined.UNKNOWN:
                     left_behind += self._left_behind(was_given_back & (last_kind == kind.value))
         yield from left_behind
+
+    def _last_kind(self) -> sa.ScalarSelect[str]:
+        """Select how the last attempt of a pending task has ended."""
+        tasks, journal = self.tables.tasks, self.tables.journal
+        is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
+        return sa.select(journal.c.kind).where(*is_last).limit(1).scalar_subquery()
 
     def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
@@ -220,13 +232,26 @@ class _Survey(Repository):
         is_recent = tasks.c.ended_at >= self.now - 3_600 * BAD_END_HOURS
         is_news = is_unsettled & is_recent
         for state, verb in BAD_ENDS.items():
-            if rows := self._rows(tasks, has_state(tasks, state) & is_news, tasks.c.ended_at.desc()):
-                command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
-                yield rows.concern(state, f"{rows.total} {verb} in the last {BAD_END_HOURS} hours", command)
-        if rows := self._rows(tasks, has_state(tasks, states.RETRYING) & is_wanted, tasks.c.claimed_at.desc()):
-            command = suggested("list", state=states.RETRYING)
-            yield rows.concern(states.RETRYING, f"{rows.total} will be tried again after an error", command)
+            command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
+            yield from self._grouped(state, is_news, f"{verb} in the last {BAD_END_HOURS} hours", command)
+        # A task that a worker has put off since its failure is counted by `declined`.
+        is_tried = is_wanted if sender else sa.func.coalesce(self._last_kind(), "").not_in(list(map(str, Declined)))
+        command = suggested("list", state=states.RETRYING)
+        yield from self._grouped(states.RETRYING, is_tried, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
+
+    def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
+        """Yield the failures of one state. The error in the sentence is that of their largest group."""
+        tasks = self.tables.tasks
+        condition = has_state(tasks, state) & is_wanted
+        at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
+        if rows := self._rows(tasks, condition, at.desc()):
+            groups, headline = FailureGroups(self.unit).largest(state, condition, rows.total), f"{rows.total} {what}"
+            concern = rows._replace(error=groups[0].error if groups else rows.error).concern(state, headline, command)
+            if groups[1:]:
+                share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"
+                concern = replace(concern, sentence=f"{headline}, {share} with: {_short(groups[0].error)}")
+            yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Yield one line for all older bad ends. Its command lists those of the most frequent state."""
@@ -247,7 +272,7 @@ class _Survey(Repository):
         rows = self.execute(warnings.order_by(journal.c.ended_at.desc(), journal.c.number)).all()
         for kind, what in STEP_WARNINGS.items():
             numbers = list(
-                dict.fromkeys(row.number for row in rows if (row.subject == Note.LATE) == (kind == kinds.ONCE_LATE))
+                dict.fromkeys(row.number for row in rows if KIND_BY_NOTE.get(row.subject, kinds.STEPS_DIFFER) == kind)
             )
             if numbers:
                 ids = (sa.select(inbox.c.task_id).where(inbox.c.number == number) for number in numbers[:EXAMPLES_MAX])
@@ -332,8 +357,7 @@ class _Survey(Repository):
             yield Concern(kinds.SCHEDULES_SKIPPING, len(skipping), sentence, command, task_ids=task_ids)
 
     def is_large(self) -> bool:
-        number = self.tables.tasks.c.number
-        first, last = (sa.select(end(number)).scalar_subquery() for end in (sa.func.min, sa.func.max))
+        first, last = number_range(self.tables.tasks)
         return bool(self.execute(sa.select(last - first >= LARGE_TASKS)).scalar())
 
     def _collects(self, outbox: sa.Table, recipient: str) -> bool:

@@ -12,12 +12,12 @@ from recovery.errors import NotFound
 from recovery.model import states
 from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released here
 from recovery.model.inputs.costs import USD_MAX, cost_text
-from recovery.model.messages import QUESTION_ATTEMPTS, QueueStatus, Task
+from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
 from recovery.repositories import LimitRepository, ListRepository, Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.storage.clock import NOW_ONCE
-from recovery.storage.schema import in_state, is_parked, is_running
+from recovery.storage.schema import Tables, in_state, is_parked, is_running
 from recovery.storage.settings import Settings
 
 MATCHES_MAX: Final = 10
@@ -46,11 +46,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
     rows = repository.execute(counted.where(in_state(tasks, *states.TASK_ACTIVE)).group_by(tasks.c.queue))
     queues = {row.queue: row for row in rows}
     parked = _parked_counts(connection, tasks)
-    ended: dict[str, int] = {}
-    if with_ended:
-        of_all = sa.select(tasks.c.queue, sa.func.count(tasks.c.ended_at)).group_by(tasks.c.queue)
-        of_all = of_all.where(tasks.c.max_attempts != QUESTION_ATTEMPTS)  # A person is not a queue.
-        ended = {row[0]: row[1] for row in connection.execute(of_all)}
+    ended = _ended_counts(connection, settings.tables) if with_ended else {}
     paused = WorkerRepository(Unit(connection, settings)).pauses()
     limits = LimitRepository(Unit(connection, settings)).all()
     return [
@@ -59,7 +55,8 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
             waiting=row.waiting if row else 0,
             later=row.open - row.running - row.waiting if row else 0,
             running=row.running if row else 0,
-            ended=ended.get(name, 0),
+            ended=ended.get(name, (0, 0))[0],
+            events=ended.get(name, (0, 0))[1],
             oldest_at=row.oldest_at if row else None,
             paused=paused.get(name),
             limit=limits.get(name),
@@ -69,12 +66,27 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
     ]
 
 
+def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:
+    """Count the ended tasks of each queue, and the events among them."""
+    tasks, inbox = tables.tasks, tables.inbox
+    start = sa.select(sa.func.substr(inbox.c.message_id, 1, len(EVENT_PREFIX))).where(inbox.c.number == tasks.c.number)
+    is_unclaimed = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
+    events = sa.func.count().filter(sa.case((is_unclaimed, start.scalar_subquery())) == EVENT_PREFIX)
+    counted = sa.select(tasks.c.queue, sa.func.count(tasks.c.ended_at), events).group_by(tasks.c.queue)
+    rows = connection.execute(counted.where(tasks.c.max_attempts != QUESTION_ATTEMPTS))  # A person is not a queue.
+    return {row[0]: (row[1], row[2]) for row in rows}
+
+
 def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict[str, int]]:
     """Count the parked tasks by queue and state."""
     counted = sa.select(tasks.c.queue, tasks.c.state, sa.func.count()).where(is_parked(tasks))
     counts: dict[str, dict[str, int]] = {}
     for row in connection.execute(counted.group_by(tasks.c.queue, tasks.c.state)):
         counts.setdefault(row.queue, {})[row.state] = row[2]
+    if any(states.BLOCKED in by_state for by_state in counts.values()):  # Any other blocked task waits for its key.
+        waits = sa.select(tasks.c.queue, sa.func.count()).where(in_state(tasks, states.BLOCKED), tasks.c.key.is_(None))
+        for row in connection.execute(waits.group_by(tasks.c.queue)):
+            counts.setdefault(row.queue, {})["event_waits"] = row[1]
     return counts
 
 

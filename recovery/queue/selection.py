@@ -27,14 +27,18 @@ def found(
 
 
 def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
-    """Yield the tasks of a list, the newest first. That of a period is a record, so it has those that were retried.
+    """Yield the tasks of a list, the newest first."""
+    return found(queue, wanted, after, with_retried=lists_retried(wanted))
+
+
+def lists_retried(wanted: TaskFilter) -> bool:
+    """The list of a period is a record, so it has the tasks that were retried.
 
     A state without an end of the period asks what is left to do, as in `--state failed --since 1h`.
     """
     has_start = (wanted.since, wanted.ended_since) != (None, None)
     has_end = (wanted.until, wanted.ended_until) != (None, None)
-    is_record = has_end or (has_start and wanted.state is None)
-    return found(queue, wanted, after, with_retried=is_record)
+    return has_end or (has_start and wanted.state is None)
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:

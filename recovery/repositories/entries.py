@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import Repository
-from recovery.repositories.rows import LeaseRow, NumberedRow, StoredTaskRow
+from recovery.repositories.rows import LeaseRow, NumberedRow, StoredTaskRow, TaskRow
 from recovery.storage.clock import NOW_ONCE
 
 TASK: Final = "task"
@@ -29,6 +29,8 @@ APPROVAL: Final = "approval"
 """An entry of a task for each question that has asked for its approval."""
 COMMENT: Final = "comment"
 """An entry of a question: `reason` is what the person wrote beside the answer."""
+TRACEBACK: Final = "traceback"
+"""An entry of a task: `reason` is where the handler was when the attempt that began with `fence` failed."""
 BUDGET: Final = "budget"
 """An entry of a root: the budget of its chain begins again at the task whose number is in `fence`."""
 DATABASE: Final = "database"
@@ -145,6 +147,17 @@ class JournalEntryRepository(Repository):
             for row in rows
         ]
         self.insert(self.tables.journal, entries)
+
+    def add_tracebacks(self, tracebacks: Sequence[tuple[TaskRow, str]]) -> None:
+        """Store the traceback of the last attempt of each row, unless that attempt already has one."""
+        entries = [
+            {"number": row.number, "subject": TRACEBACK, "fence": row.fence - row.resumes, "attempt": row.attempts}
+            | {"owner": row.owner, "claimed_at": row.now, "ended_at": row.now, "reason": text}
+            for row, text in tracebacks
+        ]
+        if entries:
+            insert = self.backend.insert_new(self.tables.journal, "number", "subject", "fence")
+            self.backend.insert(self.connection, insert, entries)
 
     def add_budgets(self, retries: Iterable[StoredTaskRow]) -> None:
         """Let the budget of each chain begin again at a retry, given as its stored row."""

@@ -5,24 +5,26 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Annotated, Any
 
 import typer
 
-from recovery import Queue, QueueStatus, WorkerStatus
+from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
-from recovery.cli.output.terminal import cut, table, wrapped
+from recovery.cli.output.terminal import clock_time, cut, table, wrapped
+from recovery.model.durations import ago, span
 from recovery.model.encoding.display import one_line, printable
-from recovery.model.labels import quoted_label
+from recovery.model.fields import shortened
+from recovery.model.labels import listed_label, subject_of
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
-from recovery.operations.attention import LARGE_TASKS, pause_text
-from recovery.operations.explain import ago
+from recovery.operations.attention import LARGE_TASKS, REASON_CHARACTERS, pause_text
 
 NAMED_MAX = 5
+FUNCTIONS_MAX, GROUPS_MAX = 8, 3
 Totals = Annotated[
     bool | None,
     typer.Option(
@@ -73,6 +75,7 @@ def facts(queue: Queue, *, totals: bool) -> dict[str, Any]:
         "queues": queues,
         "workers": [asdict(worker) for worker in queue.workers()],
         "replies_to_deliver": current.replies_to_deliver,
+        "workload": asdict(queue.workload()),
         "attention": [asdict(concern) for concern in current.attention],
     }
 
@@ -85,6 +88,11 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     lines += [describe_limit(status) for status in current.queues if status.limit]
     if not totals:
         lines.append(f"To count the ended tasks too: {suggested('status', totals=True)}")
+    workload = queue.workload()
+    flows = workload.queues if any(flow.slots or flow.ended for flow in workload.queues) else ()
+    lines += [*flow_lines(flows), *function_lines(workload.functions)]
+    if any(flow.is_estimate for flow in flows) or any(stats.is_estimate for stats in workload.functions):
+        lines.append("~ marks an estimate from a sample.")
     replies = f"Replies  {current.replies_to_deliver} to deliver"
     if totals:
         delivery = queue.counts().delivery
@@ -92,12 +100,46 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
         replies += f", {delivery['sent']} delivered, {delivery['dead']} given up"
         replies += f", {kept} kept until collected" if kept > 0 else ""
     lines += ["", *worker_lines(queue, current.workers, current.as_of), "", replies]
-    problems = [f"{wrapped(f'  {one_line(concern.sentence)}')}\n    {concern.command}" for concern in current.attention]
+    problems = [line for concern in current.attention for line in concern_lines(concern)]
     return [*lines, "", "Needs attention", *problems] if problems else lines
+
+
+def concern_lines(concern: Concern) -> Iterator[str]:
+    """Yield what needs attention, and its command. Failures have their largest groups, each with its own."""
+    yield wrapped(f"  {one_line(concern.headline or concern.sentence)}")
+    for group in concern.groups[:GROUPS_MAX]:
+        count = f"about {group.count}" if group.is_estimate else str(group.count)
+        times = " to ".join(dict.fromkeys(clock_time(at)[-8:] for at in (group.first_at, group.last_at) if at))
+        yield cut(f"    {count} of {subject_of(group.function, group.queue)}, {times}")
+        yield wrapped(f"      {one_line(shortened(group.error, REASON_CHARACTERS))}", 6)
+        yield f"      {group.retry_command or group.list_command}"
+    yield f"    {concern.command}"
+
+
+def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
+    """Return the table of arrivals, endings and slots."""
+    rows = [("LAST MINUTE", "ARRIVED", "ENDED", "BUSY SLOTS")]
+    for flow in flows:
+        about, slots = "~" * flow.is_estimate, "" if flow.slots is None else f"{flow.busy_slots} of {flow.slots}"
+        rows.append((flow.queue, f"{about}{flow.arrived}", f"{about}{flow.ended}", slots))
+    return ["", *table(rows, numbers=(1, 2, 3))] if flows else []
+
+
+def function_lines(functions: Sequence[FunctionStats]) -> list[str]:
+    """Return the table of the task functions."""
+    rows: list[tuple[str, ...]] = [("LAST HOUR", "DONE", "FAILED", "MEDIAN", "P95")]
+    for stats in functions[:FUNCTIONS_MAX]:
+        counts = (f"{'~' * stats.is_estimate}{count}" for count in (stats.done, stats.failed))
+        times = ("" if seconds is None else span(seconds) for seconds in (stats.median_seconds, stats.p95_seconds))
+        rows.append((f"{stats.function}()", *counts, *times))
+    more = [f"--json has {len(functions) - FUNCTIONS_MAX} more functions."] if functions[FUNCTIONS_MAX:] else []
+    return ["", *table(rows, numbers=(1, 2, 3, 4)), *more] if functions else []
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:
     """Return the table of the queues. A name that has only questions is a person, and appears under attention."""
+    # An event is no work, and a wait for one is already counted as the task that is suspended.
+    queues = [replace(one, ended=one.ended - one.events, blocked=one.blocked - one.event_waits) for one in queues]
     queues = [one for one in queues if replace(one, asked=0) != QueueStatus(one.queue, 0, 0, 0, 0, None, None)]
     if not queues:
         return ["There are no tasks." if totals else "There are no open tasks."]
@@ -116,13 +158,18 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
         return ["No active workers: none has a recent heartbeat."]
     rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
     for worker in workers:
-        names = ", ".join(quoted_label(task) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
+        names = ", ".join(running_label(task, now) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
         names = names if len(worker.claims) <= NAMED_MAX else f"{len(worker.claims)} tasks: {names}, …"
         rows.append((worker.owner, ", ".join(worker.queues), f"{ago(now - worker.seen_at)} ago", names))
         pauses += [
             wrapped(printable(f"{worker.owner} has {pause.queue!r} {pause_text(pause)}")) for pause in worker.pauses
         ]
     return table(rows) + pauses
+
+
+def running_label(task: Task, now: float) -> str:
+    """Return a running task. Its time comes first, because the end of a line may be cut."""
+    return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 
 def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:

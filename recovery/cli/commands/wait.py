@@ -19,6 +19,7 @@ from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrServic
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.conversion import result_as_text
 from recovery.model.encoding.display import harmless, one_line, printable
+from recovery.model.failures import readable
 from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
 from recovery.queue import pauses
@@ -57,7 +58,8 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
             print(remark, file=sys.stderr, flush=True)
     else:
         command = suggested("show", task.task_id[:ID_CHARACTERS])
-        print_error(f"The task is {task.state}: {one_line(task.reason)}. See: {command}")
+        why = f": {one_line(task.reason)}" if readable(task.reason) else ""
+        print_error(f"The task is {task.state}{why}. See: {command}")
     return int(task.state != DONE)
 
 

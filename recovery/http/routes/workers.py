@@ -39,6 +39,7 @@ from recovery.http.service import check_may_work
 from recovery.model.messages import (
     Access,
     WorkerPause,
+    WorkerSlots,
 )
 from recovery.model.validation import (
     NAMES_MAX,
@@ -78,8 +79,14 @@ def _read_pause(item: dict[str, Any], context: Context) -> WorkerPause:
     return WorkerPause(values["queue"], values.get("reason", ""), values.get("until"))
 
 
+def _read_slots(item: dict[str, Any], context: Context) -> WorkerSlots:
+    return WorkerSlots(**read_strictly(SLOTS_FIELDS, item, context))
+
+
 Owner: TypeAlias = Annotated[str, in_path("worker", "The name that the worker uses for its claims.", _read_owner)]
 QUEUES: Final = Field(list_of(KEY) | {"minItems": 1}, _read_queues, if_missing=[])
+SLOTS_FIELDS: Final[Fields] = {"queues": QUEUES.required(), "count": Field(INTEGER).required()}
+SLOTS: Final = objects_field(routes.named("Slots", fields_schema(SLOTS_FIELDS)), _read_slots, NAMES_MAX)
 PAUSES: Final = objects_field(routes.named("Pause", fields_schema(PAUSE_FIELDS)), _read_pause, NAMES_MAX)
 
 
@@ -89,9 +96,10 @@ def note_worker(
     owner: Owner,
     queues: Annotated[list[str], QUEUES],
     pauses: Annotated[list[WorkerPause] | None, PAUSES] = None,
+    slots: Annotated[list[WorkerSlots] | None, SLOTS] = None,
 ) -> Response:
     """Send a worker's heartbeat. Call this once a minute during a long task."""
-    context.queue.note_worker(owner, queues, pauses=pauses)
+    context.queue.note_worker(owner, queues, pauses=pauses, slots=slots)
     return Response(status_code=204)
 
 

@@ -22,7 +22,7 @@ from recovery.http.views.forms import FORM_BYTES_MAX, checked_form, filter_texts
 from recovery.http.views.site import Site
 from recovery.http.views.task import can_retry
 from recovery.model.access.rates import parse_rate
-from recovery.model.filters import CRITERIA, TaskFilter
+from recovery.model.filters import COUNTED_MAX, CRITERIA, TaskFilter
 from recovery.model.labels import label
 from recovery.model.messages import Access, Actor, AuthContext, Task
 from recovery.model.states import CANCELLED, OPEN, RETRYING, TASK_BAD_ENDS, TASK_OPEN
@@ -36,7 +36,6 @@ ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "cancel": (None, OPEN, *TASK_OPEN, RETRYING),
 }
 """The states that the filter of each action may name."""
-COUNTED_MAX: Final = 10_000
 EXAMPLES_MAX: Final = 5
 WARNED_MAX: Final = 100
 ID_CHARACTERS: Final = 12

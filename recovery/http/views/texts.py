@@ -12,10 +12,8 @@ from markupsafe import Markup
 
 from recovery.model.encoding.display import harmless
 from recovery.model.messages import Task
-from recovery.model.overview import Concern
+from recovery.model.overview import BAD_END_HOURS, Concern, FailureGroup
 from recovery.model.states import PENDING, RETRYING, TASK_BAD_ENDS
-from recovery.operations.attention import BAD_END_HOURS
-from recovery.operations.explain import ago
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
@@ -30,6 +28,13 @@ def list_of(concern: Concern) -> str | None:
     if concern.queue is not None:
         return f"/tasks?{urlencode({'queue': concern.queue, 'state': PENDING})}"
     return f"/tasks?state={RETRYING}" if concern.kind == RETRYING else None
+
+
+def filter_of(group: FailureGroup, state: str) -> str:
+    """Return the query that selects the tasks of a group."""
+    since = None if state == RETRYING else f"{BAD_END_HOURS}h"
+    criteria = {"state": state, "ended_since": since, "function": group.function, "queue": group.queue}
+    return urlencode({name: value for name, value in criteria.items() if value} | {"cause": group.cause})
 
 
 def printable(value: object) -> object:
@@ -62,13 +67,6 @@ def at(seconds: float) -> str:
     """Return a time of the service's time zone."""
     is_today = time.localtime(seconds)[:3] == time.localtime()[:3]
     return time.strftime("%H:%M:%S" if is_today else "%Y-%m-%d %H:%M", time.localtime(seconds))
-
-
-def span(seconds: float) -> str:
-    """Return a time span, also one of less than a second."""
-    if 0 < seconds < 10:
-        return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
-    return ago(seconds)
 
 
 def prose_and_json(value: Any, key: str) -> tuple[str, str]:

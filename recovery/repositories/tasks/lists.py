@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import replace
 from typing import Any
@@ -10,13 +11,15 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX, canonical_json
-from recovery.model.filters import TaskFilter
+from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
+from recovery.model.filters import COUNTED_MAX, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.repositories.base import Repository
+from recovery.repositories.entries import RETRY
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.queries import as_task, stored_tasks
-from recovery.storage.backends.sql import byte_length
+from recovery.storage.backends.sql import byte_length, text_after
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
@@ -30,11 +33,35 @@ class ListRepository(Repository):
         while len(tasks) < limit:
             page = [_listed(row) for row in self.fetch(StoredTaskRow, self._page(wanted, newest, limit, after))]
             # SQL finds the function anywhere in a payload, also in an argument. Its JSON functions would fail on a NUL.
-            tasks += (task for task in page if wanted.function in (None, task.function))
+            tasks += (task for task in page if wanted.function in (None, task.function) and _has_cause(task, wanted))
             if len(page) < limit:
                 break
             after = page[-1]
         return LookupRepository(self.unit).with_retries(tasks[:limit])
+
+    def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
+        """Count the tasks that fit, up to one more than `COUNTED_MAX`."""
+        tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
+        conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
+        if not with_retried:
+            retry = sa.select(journal.c.number).where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
+            conditions.append(
+                sa.case((tasks.c.state == states.DONE, None), else_=retry.limit(1).scalar_subquery()).is_(None)
+            )
+        errors = (tasks.c.last_error, stored_reason(self.tables)) if wanted.cause else ()
+        rows = sa.select(tasks.c.number, *errors).join_from(inbox, tasks, tasks.c.number == inbox.c.number)
+        rows = rows.where(*conditions)
+        if wanted.cause is None:
+            first = rows.limit(COUNTED_MAX + 1).subquery()
+            return int(self.execute(sa.select(sa.func.count()).select_from(first)).scalar_one())
+        count, remaining = 0, rows
+        while count <= COUNTED_MAX:
+            page: Any = self.execute(remaining.order_by(tasks.c.number.desc()).limit(COUNTED_MAX + 1)).all()
+            count += sum(cause_of(json.loads(reason) if reason else error) == wanted.cause for _, error, reason in page)
+            if len(page) <= COUNTED_MAX:
+                break
+            remaining = rows.where(tasks.c.number < page[-1].number)
+        return min(count, COUNTED_MAX + 1)
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
         """Count the first tasks of a page, until their payloads and results have reached `bytes_max`."""
@@ -76,17 +103,54 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition = inbox.c.title.regexp_match("".join(map(_in_any_case, value)))
         case "search":
             condition = _condition(tables, "title", value) | _condition(tables, "message_id", value)
-        case "since":
-            condition = tasks.c.received_at >= value
-        case "until":
-            condition = tasks.c.received_at < value
-        case "ended_since":
-            condition = tasks.c.ended_at >= value
-        case "ended_until":
-            condition = tasks.c.ended_at < value
+        case "error":
+            condition = _has_in_error(tables, value)
+        case "cause":  # This only narrows the search. `cause_of` decides.
+            parts = [""] if value == NO_MESSAGE else value.split(AT)
+            condition = sa.and_(*(_has_in_error(tables, part) for part in parts))
+        case "text":
+            is_in_name = _function_in(inbox.c.payload).regexp_match("".join(map(_in_any_case, value)))
+            condition = _condition(tables, "search", value) | is_in_name | _has_in_error(tables, value)
+        case "since" | "until" | "ended_since" | "ended_until":
+            at = tasks.c.ended_at if name.startswith("ended") else tasks.c.received_at
+            condition = at >= value if name.endswith("since") else at < value
         case _:
             condition = (tasks if name in tasks.c else inbox).c[name] == value
     return condition
+
+
+def function_name(tables: Tables) -> sa.Label[str | None]:
+    """Select the name of a task's function, or NULL. The JSON functions of PostgreSQL would fail on a NUL."""
+    inbox = tables.inbox.alias("named")
+    return sa.select(_function_in(inbox.c.payload)).where(inbox.c.number == tables.tasks.c.number).label("function")
+
+
+def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
+    return text_after(payload, sa.literal_column(f"""'{canonical_json(FUNCTION_KEY)}:"'"""))
+
+
+def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
+    """Select the reason of a task that has ended without a result, as JSON."""
+    outbox = tables.outbox.alias("reasons")
+    return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
+
+
+def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
+    """Whether the text is in what `error_of` returns. The results of done tasks are not even read."""
+    tasks = tables.tasks
+    plain, encoded = ("".join(map(_in_any_case, part)) for part in (text, canonical_json(text)[1:-1]))
+    return (
+        sa.case(
+            (tasks.c.state == states.DONE, sa.false()),
+            (tasks.c.ended_at.is_(None), tasks.c.last_error.regexp_match(plain)),
+            else_=stored_reason(tables).regexp_match(encoded),
+        )
+        == sa.true()
+    )
+
+
+def _has_cause(task: Task, wanted: TaskFilter) -> bool:
+    return wanted.cause is None or cause_of(error_of(task)) == wanted.cause
 
 
 def _in_any_case(character: str) -> str:

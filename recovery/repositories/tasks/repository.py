@@ -226,6 +226,9 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         message_id: str | None = None,
         title: str | None = None,
         search: str | None = None,
+        error: str | None = None,
+        cause: str | None = None,
+        text: str | None = None,
         since: float | datetime | None = None,
         until: float | datetime | None = None,
         ended_since: float | datetime | None = None,
@@ -242,6 +245,9 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         `message_id` matches a substring of the sender's message id, and `title` a substring of the title, ignoring
         case. `search` matches either. `since` and `until` filter by the time of receipt, and `ended_since` and
         `ended_until` by the time at which the task ended.
+
+        `error` matches a substring of a task's `reason` or, while it is open, of its `last_error`, ignoring case.
+        `cause` is that of a `FailureGroup`. `text` matches what `search` or `error` would, or a function's name.
         """
         wanted = task_filter(
             state=state,
@@ -253,12 +259,25 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
             message_id=message_id,
             title=title,
             search=search,
+            error=error,
+            cause=cause,
+            text=text,
             since=since,
             until=until,
             ended_since=ended_since,
             ended_until=ended_until,
         )
         return self._list(wanted, newest=bool(newest), limit=checked_page(limit, after), after=after)
+
+    def count_tasks(self, /, *, with_retried: bool = True, **criteria: Any) -> int:
+        """Count the tasks that `tasks` would list with these criteria. The result 10,001 means more than 10,000.
+
+        With `with_retried=False`, tasks that have been retried are left out.
+        """
+        return self._count(task_filter(**criteria), with_retried=bool(with_retried))
+
+    def _count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
+        return self._units.read(lambda unit: ListRepository(unit).count(wanted, with_retried=with_retried))
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
         """Return whether any task in these queues is open."""

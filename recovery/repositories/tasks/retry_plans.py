@@ -16,7 +16,7 @@ from recovery.model.messages import QUESTION_ATTEMPTS, Task
 from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import Note, StepItem, StepKind, step_order, step_title
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.entries import CANCEL, RESOLVE, RETRY, TASK, EntryRow, Kind, kind_of
+from recovery.repositories.entries import CANCEL, RESOLVE, RETRY, TASK, TRACEBACK, EntryRow, Kind, kind_of
 from recovery.repositories.rows import NumberedRow, Row, TaskRow
 
 
@@ -275,7 +275,7 @@ class RetryPlanRepository(Repository):
         for row in sorted(self.fetch(PlannedStepRow, items, **numbers), key=lambda row: (row.step, row.item)):
             plans[row.number].steps.append(row)
         entries = sa.select(*journal.c["number", "subject", "fence", "owner", "kind", "reason"])
-        entries = entries.where(is_among(journal.c.number, "numbers", is_one=is_one))
+        entries = entries.where(is_among(journal.c.number, "numbers", is_one=is_one), journal.c.subject != TRACEBACK)
         for entry in self.fetch(EntryRow, entries, **numbers):
             plans[entry.number].entries.append(entry)
         self._add_stepless_calls({number: plan for number, plan in plans.items() if plan.steps})

@@ -26,7 +26,7 @@ from recovery.storage.schema import WARNING, Tables
 
 VALUE_CHARACTERS_MAX: Final = 4_096
 """A larger value is read only when a run reaches its step."""
-WARNINGS: Final = (*DIFFERENCES, Note.LATE)
+WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 """The notes that need attention."""
 
 

@@ -13,7 +13,7 @@ from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json, content_hash
 from recovery.model.inputs.messages import first_task_id, make_child
 from recovery.model.workflows.new_steps import StepRefused, check_call_count, limit_reached, placed
-from recovery.model.workflows.steps import NAMED, NewStep, StepKind
+from recovery.model.workflows.steps import FIRST_STEP, NAMED, NewStep, Note, StepKind, StepNote
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
@@ -24,7 +24,7 @@ from recovery.repositories.tasks.leases import NOT_RESUMABLE
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository, Retry
 from recovery.repositories.unit import Unit
-from recovery.repositories.workflows.steps import StepRepository
+from recovery.repositories.workflows.steps import StepNoteRepository, StepRepository
 from recovery.storage import topics
 
 
@@ -57,7 +57,16 @@ class SuspensionRepository(Repository):
             step = replace(step, messages=[replace(wait, queue=row.queue) for wait in step.messages])
         self.steps.add(row, step)
         inbox.receive([replace(make_child(message, caller), caller=caller) for message in step.messages])
-        return self._wait_for_calls(row, step)
+        state = self._wait_for_calls(row, step)
+        if step.kind is StepKind.WAIT and state == states.PENDING:
+            self._note_same_event(row, step)
+        return state
+
+    def _note_same_event(self, row: TaskRow, step: NewStep) -> None:
+        """An event is never consumed, so a loop that waits for the same name gets it again at once."""
+        earlier = (item for item in self.steps.items(row.number) if FIRST_STEP <= item.step < step.number)
+        if any(item.state == states.DONE and step.repeats([item]) for item in earlier):
+            StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
         """Give a named step the ids of its name (clause 11.23), and a question an id that no backup has seen."""

@@ -89,3 +89,19 @@ class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
 def _is_same(element: Any, compiler: Any, **options: Any) -> str:
     column, value = (compiler.process(clause, **options) for clause in element.clauses)
     return f"{column} = ANY (ARRAY[{value}])" if compiler.dialect.name == "postgresql" else f"{column} = {value}"
+
+
+class text_after(FunctionElement[str]):  # noqa: N801 - a SQL function
+    """`text_after(text, start)` is what stands between `start` and the next double quote, or NULL."""
+
+    type = sa.Text()
+    inherit_cache = True
+
+
+@compiles(text_after)
+def _text_after(element: Any, compiler: Any, **options: Any) -> str:
+    text, start = (compiler.process(clause, **options) for clause in element.clauses)
+    if compiler.dialect.name == "postgresql":
+        return f"""NULLIF(split_part(split_part({text}, {start}, 2), '"', 1), '')"""
+    rest = f"substr({text}, NULLIF(instr({text}, {start}), 0) + length({start}), 300)"
+    return f"""NULLIF(substr({rest}, 1, instr({rest}, '"') - 1), '')"""

@@ -17,10 +17,10 @@ from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import AsJson, BudgetUsd, Rate, Schema, TablePrefix, Url, age, opened
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
+from recovery.model.durations import ago
 from recovery.model.encoding.display import one_line
 from recovery.model.inputs.costs import dollars
 from recovery.model.suggestions import suggested
-from recovery.operations.explain import ago
 
 Name = Annotated[str, typer.Argument(metavar="NAME", hidden=True)]
 Kind = Annotated[

@@ -1,0 +1,79 @@
+"""An attempt that times out or is cancelled records where its handler was (8.20)."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+
+from recovery import Queue, handlers
+from recovery.worker import Worker
+from tests.plugins.commands import wait_for
+
+started, released = threading.Event(), threading.Event()
+
+
+def checks(_payload):
+    started.set()
+    while not released.wait(0.01):
+        handlers.raise_if_interrupted()
+
+
+def is_stuck(_payload):
+    started.set()
+    released.wait()
+
+
+async def awaits(_payload):
+    started.set()
+    await fetch_rates()
+
+
+async def fetch_rates():
+    await asyncio.sleep(600)
+
+
+@pytest.fixture
+def queue(database_url):
+    started.clear()
+    released.clear()
+    with Queue.open(database_url, principal="me", lease_seconds=1) as opened:
+        yield opened
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("slots", [1, 2])
+@pytest.mark.parametrize("end", ["timeout", "cancel"])
+@pytest.mark.parametrize(("handler", "place"), [(checks, "checks"), (is_stuck, "is_stuck"), (awaits, "fetch_rates")])
+def test_8_20_an_interrupted_attempt_keeps_its_stack(queue, handler, place, end, slots):
+    task_id = queue.send("default", {}, max_attempts=1).task_id
+    worker = Worker(queue, handler, slots=slots, timeout_seconds=0.2 if end == "timeout" else None)
+    thread = threading.Thread(target=worker.run, kwargs={"drain": True})
+    thread.start()
+    try:
+        wait_for(started.is_set)
+        if end == "cancel":
+            queue.cancel(task_id)
+        wait_for(lambda: queue.explain(task_id).tracebacks)
+    finally:
+        released.set()
+        thread.join()
+    story = queue.explain(task_id)
+    (traceback,) = story.tracebacks
+    assert f"in {place}" in traceback.text
+    assert "recovery/worker" not in traceback.text
+    if end == "cancel":
+        assert story.task.state == "cancelled"
+
+
+def test_8_20_a_long_traceback_keeps_its_end(queue):
+    def ping(depth):
+        return pong(depth - 1) if depth else time.sleep("never")
+
+    def pong(depth):
+        return ping(depth)
+
+    task_id = queue.send("default", {}, max_attempts=1).task_id
+    Worker(queue, lambda _: ping(200)).run(drain=True)
+    (traceback,) = queue.explain(task_id).tracebacks
+    assert (len(traceback.text), traceback.text[0], traceback.text[-10:]) == (8_000, "…", "TypeError\n")
