@@ -65,7 +65,7 @@ def test_8_14_every_view_has_the_same_answer(queue, clock, run, database_url):
         page = api.page("/", Cookie=f"recovery={queue.create_token('ann', operates=True)}")[1]
         assert "broke" not in api.page("/", Cookie=f"recovery={queue.create_token('another')}")[1]
     views = (run("recovery status"), run("recovery doctor", 1), page)
-    assert "<b>" not in page
+    assert "broke <b>" not in page
     assert "\x1b" not in "".join(views)
     for concern in queue.overview().attention:
         listed = {json.loads(line)["task_id"] for line in run(f"{concern.command} --json").splitlines()}

@@ -133,7 +133,7 @@ def test_8_1_and_8_3_one_moment(engine, own_queue, queue):
     ("end", "reason"),
     [
         (lambda queue, clock, claim: queue.fail(claim, "no luck", retryable=False), "no luck"),
-        (lambda queue, clock, claim: queue.cancel(claim.task_id), "cancelled by scheduler"),
+        (lambda queue, clock, claim: queue.cancel(claim.task_id, why="not needed"), "not needed"),
         (lambda queue, clock, claim: (clock.advance(1000), queue.reconcile()), "deadline reached"),
     ],
 )

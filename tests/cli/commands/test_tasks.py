@@ -43,12 +43,12 @@ def test_pages(command):
     """A page ends with the option that shows the next one."""
     command.send(*map(line, "abcde"))
     first = command.run("list", "--limit", 2)
-    option = first.err.removeprefix("There are more: add ").split()
+    option = first.err.removeprefix("5 tasks match. There are more: add ").split()
     second = command.run("list", "--limit", 3, *option)
     assert [row.split()[-1] for ran in (first, second) for row in ran.out.splitlines()[1:]] == [
         f"'{name}'" for name in "edcba"
     ]
-    assert second.err == ""
+    assert second.err == "5 tasks match.\n"
 
 
 @on_sqlite
