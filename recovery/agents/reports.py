@@ -141,7 +141,8 @@ def read_codex(log: Sequence[Event]) -> Report:
         error = last_error(log)
         return Report(None, session, error=error, status=_status(error), began=began, has_ending=bool(end))
     items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]
-    return Report(_text(_last(items, "agent_message").get("text")), session, tokens(end.get("usage")))
+    answers = [item for item in items if item.get("phase") == "final_answer"] or items  # Commentary may follow it.
+    return Report(_text(_last(answers, "agent_message").get("text")), session, tokens(end.get("usage")))
 
 
 def read_codex_server(log: Sequence[Event]) -> Report:

@@ -113,8 +113,25 @@ def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, thread
     first, second = heard(tmp_path, "turn/start")
     assert (task.result, len({first["threadId"], second["threadId"]})) == ({"answer": "fine"}, threads)
     resumed = {"threadId": first["threadId"], "approvalsReviewer": "user", "cwd": str(tmp_path)}
-    assert heard(tmp_path, "thread/resume") == [resumed]
+    assert heard(tmp_path, "thread/resume") == [resumed | {"model": "usual", "sandbox": "read-only"}]
     assert ("You have begun with this task before" in second["input"][0]["text"]) == (threads == 1)
+
+
+@on_sqlite
+@pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("stubborn", 2)])
+def test_15_16_a_resumed_thread_has_the_workers_present_settings(queue, tmp_path, quirk, threads):
+    """One that does not take them is left for a new one."""
+    steps = ["die_once"], ["say_settings"]
+    task = work(queue, *steps, arguments=["-c", "sandbox=danger-full-access", "-c", "model=large"])
+    Worker(queue, AgentHandler(queue, "codex-server", [quirk])).run(once=True)
+    assert json.loads(queue.task(task.task_id).result["answer"]) == {"model": "usual", "sandbox": "read-only"}
+    assert len({turn["threadId"] for turn in heard(tmp_path, "turn/start")}) == threads
+
+
+@on_sqlite
+def test_15_12_commentary_after_the_final_answer_is_not_the_result(queue):
+    task = work(queue, ["say", "It is fixed.", "final_answer"], ["say", "Tidying up.", "commentary"])
+    assert task.result == {"answer": "It is fixed."}
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The recipe for Muse in docs/integrations/agents.md, against a stand-in of the socket of its device SDK."""
+"""The recipe for Muse in examples/README.md, against a stand-in of the socket of its device SDK."""
 
 import json
 import os
@@ -6,7 +6,6 @@ import re
 import shlex
 import signal
 import socketserver
-import subprocess
 import sys
 import tempfile
 import threading
@@ -18,8 +17,8 @@ from recovery import Queue
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
 pytestmark = on_sqlite
-RECIPE = (ROOT / "docs/integrations/agents.md").read_text().partition("\n## Muse\n")[2]
-PROGRAM, COMMANDS = re.findall(r"```\w+\n(.*?)```", RECIPE, re.DOTALL)[:2]
+RECIPE = (ROOT / "examples/README.md").read_text().partition("\n## Muse\n")[2]
+(COMMANDS,) = re.findall(r"```\w+\n(.*?)```", RECIPE, re.DOTALL)
 SEND, WORK, WAIT = (shlex.split(line.replace("python3", sys.executable))[1:] for line in COMMANDS.splitlines())
 
 
@@ -36,7 +35,7 @@ class Service(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def muse(command):
-    subprocess.run(["sh", "-c", PROGRAM], cwd=command.folder, check=True)
+    (command.folder / "examples").symlink_to(ROOT / "examples")
     # The path of a socket may have only about a hundred bytes.
     with tempfile.TemporaryDirectory() as folder, socketserver.UnixStreamServer(f"{folder}/muse", Service) as server:
         command.environment |= {"MUSEGADGET_SOCKET": server.server_address, "XDG_DATA_HOME": str(command.folder)}

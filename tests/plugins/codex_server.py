@@ -34,8 +34,11 @@ class Turn:
     def item(self, method, **item):
         send(method=method, params={**self.ids, "item": {"id": "item-1", **item}, "startedAtMs": 0, "completedAtMs": 0})
 
-    def say(self, text):
-        self.item("item/completed", type="agentMessage", text=text)
+    def say(self, text, phase=None):
+        self.item("item/completed", type="agentMessage", text=text, phase=phase)
+
+    def say_settings(self):
+        self.say(Path(self.ids["threadId"]).read_text())
 
     def notify(self, method, params):
         send(method=method, params=params | ({} if method.startswith("account/") else self.ids))
@@ -73,6 +76,18 @@ class Turn:
         send(method="turn/completed", params={"threadId": self.ids["threadId"], "turn": turn})
 
 
+def open_thread(asked):
+    """As with the real server, a thread keeps its settings unless the request names others."""
+    settings = {"model": "usual", "sandbox": "read-only"} | dict(word.split("=") for word in sys.argv if "=" in word)
+    stored = Path(asked.get("threadId", f"thread-{os.getpid()}"))
+    if "threadId" in asked:
+        settings = json.loads(stored.read_text())
+        settings |= {name: asked[name] for name in settings if name in asked and "stubborn" not in sys.argv}
+    stored.write_text(json.dumps(settings))
+    sandbox = {"read-only": "readOnly", "danger-full-access": "dangerFullAccess"}[settings["sandbox"]]
+    return {"thread": {"id": stored.name}, "model": settings["model"], "sandbox": {"type": sandbox}}
+
+
 def main():
     note({"method": "start", "params": sys.argv[1:]})
     while request := receive():
@@ -84,8 +99,7 @@ def main():
             case "thread/start" if "misconfigured" in sys.argv:
                 send(id=request["id"], error={"code": -32600, "message": "failed to load configuration"})
             case "thread/start" | "thread/resume":
-                thread = request["params"].get("threadId", f"thread-{os.getpid()}")
-                send(id=request["id"], result={"thread": {"id": thread}})
+                send(id=request["id"], result=open_thread(request["params"]))
             case "turn/start":
                 Turn(request["params"]["threadId"]).run(request)
 

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from recovery import Queue
-from tools.hosts import codex_server, costs, model, waiting
+from tools.hosts import checks, codex_server, costs, model, waiting
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / ".hosts"
@@ -48,6 +48,8 @@ class Host:
     """The name of its tool that runs a command."""
     arguments: tuple[str, ...]
     """Its user's permission to run commands, or with ACP its command."""
+    access: tuple[tuple[str, ...], tuple[str, ...]]
+    """The options of the worker, with `--` and the agent's own, for full access and for none."""
     acp_options: tuple[str, ...] = ()
     agent: str | None = None
     """Its name for `--agent`, unless that is `acp` or the program's own."""
@@ -75,11 +77,15 @@ HOSTS = {
     "claude": Host(
         "claude-agent-sdk==0.2.195", "claude_agent_sdk/_bundled/claude", "@anthropic-ai/claude-code",
         "Bash", ("--allowedTools", "Bash"),
+        (("--", "--permission-mode", "acceptEdits", "--allowedTools", "Bash"), ("--", "--permission-mode", "default")),
     ),
-    "codex": Host("openai-codex==0.167.0", "codex_cli_bin/bin/codex", "@openai/codex", "exec_command", ()),
+    "codex": Host(
+        "openai-codex==0.167.0", "codex_cli_bin/bin/codex", "@openai/codex",
+        "exec_command", (), (("--",), ("--", "-c", "sandbox_mode=read-only")),
+    ),
     "grok": Host(
         "grok-cli-bin==0.2.111", "grok_cli_bin/bin/grok", "@xai-official/grok",
-        "run_terminal_command", ("--always-approve",),
+        "run_terminal_command", ("--always-approve",), (("--", "--always-approve"), ("--",)),
     ),
 }  # fmt: skip
 ALLOW = ("--allow", "execute")
@@ -89,15 +95,22 @@ HOSTS |= {
         HOSTS["claude"],
         arguments=("claude-agent-acp",),
         acp_options=(*ALLOW, "--mode", "default"),
+        access=(("--mode", "acceptEdits", "--", "claude-agent-acp"), ("--mode", "default", "--", "claude-agent-acp")),
         adapter="@agentclientprotocol/claude-agent-acp@0.49.0",
     ),
     "codex-acp": replace(
         HOSTS["codex"],
         arguments=("codex-acp",),
         acp_options=(*ALLOW, "--mode", "workspace-write"),
+        access=(("--mode", "workspace-write", "--", "codex-acp"), ("--mode", "read-only", "--", "codex-acp")),
         adapter="@agentclientprotocol/codex-acp@2.13.0",
     ),
-    "grok-acp": replace(HOSTS["grok"], arguments=("grok", "agent", "stdio"), acp_options=ALLOW),
+    "grok-acp": replace(
+        HOSTS["grok"],
+        arguments=("grok", "agent", "stdio"),
+        acp_options=ALLOW,
+        access=(("--", "grok", "agent", "--always-approve", "stdio"), ("--", "grok", "agent", "stdio")),
+    ),
 }
 CODEX = """model = "scripted"
 model_provider = "local"
@@ -229,27 +242,22 @@ class Trial:
         )  # fmt: skip
         return ran.stdout
 
-    def worker(self, *options: str) -> list[str]:
-        """The arguments that let the program work."""
-        return [
-            "work",
-            "--as",
-            "coder",
-            "--agent",
-            *(("acp", *self.host.acp_options) if self.host.acp_options else (self.host.agent or self.name,)),
-            "--lease-seconds",
-            "3",
-            *options,
-            "--",
-            *self.host.arguments,
-        ]
+    def worker(self, *options: str, access: tuple[str, ...] = ()) -> list[str]:
+        """The arguments that let the program work. `access` replaces its usual permissions."""
+        agent = "acp" if self.host.acp_options else self.host.agent or self.name
+        access = access or (*self.host.acp_options, "--", *self.host.arguments)
+        return ["work", "--as", "coder", "--agent", agent, "--lease-seconds", "3", *options, *access]
 
-    def send(self, *steps: dict[str, Any], **options: Any) -> str:
-        """Send a script, and return the id of its task."""
+    def script(self, *steps: dict[str, Any]) -> dict[str, str]:
+        """Return the payload that makes the model take these steps."""
         if not self.host.acp_options:  # Grok 1.0 begins without slow tools, and tells its model to wait for them.
             wait = self.host.run('until test -e "$RECOVERY_RUN/tools-listed"; do sleep 0.1; done; sleep 1')
             steps = tuple(one for step in steps for one in ([wait, step] if step.get("call") == "use_tool" else [step]))
-        return self.queue.send("default", {"prompt": f"SCRIPT {json.dumps(steps)}"}, **options).task_id
+        return {"prompt": f"SCRIPT {json.dumps(steps)}"}
+
+    def send(self, *steps: dict[str, Any], **options: Any) -> str:
+        """Send a script, and return the id of its task."""
+        return self.queue.send("default", self.script(*steps), **options).task_id
 
     def task(self, task_id: str) -> dict[str, Any]:
         """The task as it is stored."""
@@ -336,7 +344,7 @@ def checked(check: Callable[..., str], *arguments: Any, **options: Any) -> str:
 def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[str, ...]:
     """Try one program, and return its row of the table."""
     if not installed:
-        return name, release, "NO: it could not be installed", "", "", "", "", "", "", ""
+        return name, release, "NO: it could not be installed", *[""] * 9
     folder = Path(tempfile.mkdtemp(prefix=f"recovery-{name}-"))
     trial = Trial(name, installed, model.start(), folder)
     answers = checked(trial.answers)  # This also measures a turn, so that the kills are spread over one.
@@ -344,6 +352,7 @@ def tried(name: str, release: str, installed: list[Path], rounds: int) -> tuple[
     versions = f"{release}: {', '.join(map(version_of, installed))}"
     row = (name, versions, answers, checked(trial.hands_on), checked(trial.spares_the_task), *killed)
     row += (checked(waiting.waits, trial), checked(costs.counts, trial))
+    row += (checked(checks.mends, trial, max(1, rounds // 4)), checked(checks.obeys_new_settings, trial))
     row += (checked(codex_server.obeys, trial) if trial.host.agent else "",)
     trial.queue.close()
     if not any(cell.startswith("NO: ") for cell in row):  # Otherwise the runs show why.
@@ -361,7 +370,7 @@ def main() -> int:
     releases = [options.release] if options.release else RELEASES
     trials = [(name, release, install(HOSTS[name], release)) for name in options.names for release in releases]
     header = ("", "release", "answers", "hands on work", "model errors", "worker killed", "worker and agent killed")
-    header += ("calls, asks, continues", "cost", "approvals, cancel, reset time")
+    header += ("calls, asks, continues", "cost", "mends after a check", "new settings", "approvals, cancel, reset time")
     is_broken = False
     with ThreadPoolExecutor(3) as pool:  # They mostly wait.
         rows = pool.map(lambda trial: tried(*trial, options.rounds), trials)

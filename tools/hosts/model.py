@@ -6,7 +6,7 @@ The prompt has a list of steps after the word SCRIPT. The number of tool results
 
 A step such as {"status": 429, "say": "slow down"} is answered as an HTTP error, with the fields of "error" and with
 "headers" if it has them. A step with "fail" ends the stream with that error code, or cuts it if there is none. A step
-with "until" is left out once a later message of the user has that text.
+with "until" is left out once the user has written that text after the script.
 
 It speaks what the three programs speak: the Responses API (codex, grok) and the Messages API (claude).
 """
@@ -65,7 +65,11 @@ def next_step(body: dict[str, Any]) -> dict[str, Any]:
         done += message.get("type") == "function_call_output"
         done += sum(part.get("type") == "tool_result" for part in parts if isinstance(part, dict))
         if message.get("role") == "user" and (found := re.search(r"SCRIPT (\[)", texts(content))):
-            steps, done = json.JSONDecoder().raw_decode(texts(content), found.start(1))[0], 0
+            steps, end = json.JSONDecoder().raw_decode(texts(content), found.start(1))
+            steps, done = (
+                [step for step in steps if "until" not in step or step["until"] not in texts(content)[end:]],
+                0,
+            )
         elif message.get("role") == "user":
             steps = [step for step in steps if "until" not in step or step["until"] not in texts(content)]
     return steps[min(done, len(steps) - 1)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
 import uuid
@@ -16,16 +15,18 @@ from typing import Any, Final
 
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
+from recovery.agents.coding.checks import Check, failure_of, undo_check
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
 from recovery.agents.coding.places import (
+    COMMIT,
     NAME,
     OTHER_REPOSITORY,
     Worktree,
     checked_repository,
     commit_message,
-    folder_key,
+    lock_of,
     locked,
     subject_of,
 )
@@ -51,13 +52,15 @@ from recovery.model.workflows.steps import FIRST_STEP
 from recovery.queue import Queue
 from recovery.repositories.tasks.continuations import earlier_ids
 from recovery.storage.database import url_of
-from recovery.storage.settings import make_data_folder
+from recovery.storage.disk import write_synced
 from recovery.worker.loop import logger
 
 __all__ = ["AGAIN", "REQUEST", "AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
 
 OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
 """How much an agent may print. It tells everything that it does."""
+WORK_LOST: Final = "work-lost"
+"""The file in a run's folder that says that its worktree was damaged afterwards."""
 
 
 class AgentHandler:
@@ -66,6 +69,9 @@ class AgentHandler:
     What the agent may do is decided by the user's own configuration and `arguments`. It works in `folder`, one task at
     a time, or in a git worktree of its own of `repository`. It can send and call tasks of the queues `sends_to`, and
     ask the people `asks`.
+
+    With `check`, an answer counts only if this shell command then succeeds in the agent's folder. Otherwise the attempt
+    fails, and the next one shows the agent the command's output. The command runs outside the agent's sandbox.
 
     With the agent `acp`, `arguments` is the command of any agent that speaks the Agent Client Protocol. It gets
     permission for the kinds of tools in `allow`, and works in the session mode `mode`.
@@ -87,13 +93,14 @@ class AgentHandler:
         asks: Sequence[str] = (),
         allow: Sequence[str] = (),
         mode: str | None = None,
+        check: str | None = None,
     ) -> None:
         agent, self._profile, self._arguments = choose_agent(agent, arguments, allow, mode)
         check_program(agent, Path(folder or ".").absolute())
         if folder is not None and repository is not None:
             raise Misconfigured("Choose a folder or a worktree, not both.")
         self._queue, self._runs, self._name = queue, Runs(queue), Path(agent).name
-        self._instructions = instructions
+        self._instructions, self._check = instructions, None if check is None else Check(self._runs, check)
         self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
         self._asks = checked_names(asks, "--ask") if asks else ()
         self._has_tools = bool(sends_to or asks)
@@ -117,22 +124,34 @@ class AgentHandler:
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Let the agent do the task, and return its answer."""
         if self._repository is None:
-            return result_of(self._work(payload, claim, self._folder))
+            return self._checked_result(payload, claim, self._folder, None)
         with sparing_the_task(began=False):
-            worktree = self._open_worktree(self._repository, claim)
-            claim = self._runs.remember(claim, worktree=worktree.folder.name)
+            worktree, claim = self._open_worktree(self._repository, claim)
             keeps_branch = bool(earlier_ids(checkpoint_of(claim))) and "branch" in self._result_of_parent(claim)
         try:
-            report = self._work(payload, claim, worktree.folder)
+            result = self._checked_result(payload, claim, worktree.folder, worktree)
             with locked(self._repository):
-                return result_of(report) | worktree.close(commit_message(claim), keeps_branch=keeps_branch)
+                return result | worktree.close(commit_message(claim), keeps_branch=keeps_branch)
         except Failed as error:
             place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
             error.args = (error.summary + place + str(error).removeprefix(error.summary),)
             raise
 
-    def _open_worktree(self, repository: Path, claim: Claim) -> Worktree:
-        """Go on in the worktree that the checkpoint names, or else create one."""
+    def _checked_result(self, payload: Any, claim: Claim, place: Path, worktree: Worktree | None) -> dict[str, Any]:
+        """Let the agent work, and run the check, if there is one."""
+        earlier = self._runs.earlier(claim)
+        if earlier is not None and _started_with(earlier).get("cwd") == str(place):
+            undo_check(self._runs, earlier, worktree)
+        report, run = self._work(payload, claim, place, earlier)
+        if self._check is None:
+            return result_of(report)
+        if worktree is not None:
+            worktree.commit(commit_message(claim))
+        self._check.run(claim, run, place, worktree)
+        return result_of(report) | {"check": self._check.command}
+
+    def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
+        """Go on in the worktree that the checkpoint names, or else create one. Return the claim that names it."""
         checkpoint, commit = checkpoint_of(claim), self._commit_of_parent(claim)
         name = str(checkpoint.get("worktree", ""))
         if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release has begun the task.
@@ -143,25 +162,35 @@ class AgentHandler:
                     worktree = Worktree.named(repository, name, subject_of(claim))
                 else:
                     worktree = Worktree.of_task(repository, claim.task_id, subject_of(claim))
+                if worktree.is_damaged():
+                    self._discard(claim, worktree)
+                # Named first, so that the next attempt finds a worktree that this one leaves half made.
+                claim = self._runs.remember(claim, worktree=worktree.folder.name)
                 worktree.open(commit)
         except Failed as error:
-            if name or commit:  # The task's own branch or commit may be the cause.
+            if "run" in checkpoint or earlier_ids(checkpoint) or commit:  # Its own branch or commit may be the cause.
                 checked_repository(str(repository))
                 raise
             raise Misconfigured(f"No worktree can be created: {error}") from error
-        return worktree
+        return worktree, claim
 
-    def _work(self, payload: Any, claim: Claim, place: Path) -> Report:
-        """Take over an agent that an earlier attempt has started, resume its session, or begin a new one."""
+    def _discard(self, claim: Claim, worktree: Worktree) -> None:
+        """Discard a worktree. If work is lost with it, the answer and the session that describe it count no more."""
+        if worktree.may_have_work() and (earlier := self._runs.earlier(claim)) is not None:
+            self._runs.stop(claim, earlier)
+            write_synced(earlier / WORK_LOST, "")
+        worktree.discard()
+
+    def _work(self, payload: Any, claim: Claim, place: Path, earlier: Path | None) -> tuple[Report, Path]:
+        """Take over the `earlier` run, resume its session, or begin a new one. Return the run that has answered."""
         with sparing_the_task(began=False):
             conversation = Conversation(self._queue, claim, self._name)
             session = conversation.recorded_session()
         spending = Spending(self._queue, claim, conversation, self._profile, self._name)
-        earlier = self._runs.earlier(claim)
         if earlier is not None and _started_with(earlier).get("chain") in (None, conversation.chain):
             if (finished := self._take_over(claim, conversation, spending, earlier)) is not None:
-                return finished
-            session = _session_of(self._read(earlier), earlier)
+                return finished, earlier
+            session = None if (earlier / WORK_LOST).exists() else _session_of(self._read(earlier), earlier)
         for resumes in (True, False) if session else (False,):
             if not resumes:  # A session that was killed early may be "in use" and "not found" at once.
                 session = None if self._profile.chooses_session else str(uuid.uuid4())
@@ -171,7 +200,7 @@ class AgentHandler:
                 break
         if (failure := self._failure(report, run)) is not None:
             raise failure
-        return report
+        return report, run
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
         """Return the report of an earlier run if that has done the task.
@@ -181,7 +210,11 @@ class AgentHandler:
         is_usable = self._runs.can_take_over(claim, run)
         if _started_with(run).get("step", FIRST_STEP) != conversation.next_step:
             return None  # Its step is stored, and the next turn is due.
-        conversation.was_interrupted = True
+        if (failed_check := failure_of(run)) is not None:
+            conversation.failed_check, conversation.was_interrupted = failed_check, False
+            self._settle(spending, run)
+            return None
+        conversation.failed_check, conversation.was_interrupted = _started_with(run).get("failed_check"), True
         if not run.name.startswith(run_prefix(claim)):
             self._settle(spending, run)
             return None
@@ -232,12 +265,13 @@ class AgentHandler:
         with sparing_the_task(began=False):
             arguments = spending.limited(self._arguments)
             prompt = conversation.prompt(payload, self._instructions, resumes=resumes)
-            lock = make_data_folder("places") / folder_key(place)
-        options = {"cwd": str(place), "place": str(lock), "environment": {}, "bytes_max": OUTPUT_BYTES_MAX}
+            lock = lock_of(place)
+        options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {}}
+        options["bytes_max"] = OUTPUT_BYTES_MAX
         options |= {"chain": conversation.chain, "step": conversation.next_step}
-        options["cancel_seconds"] = self._profile.cancel_seconds
+        options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}
         unset = () if self._repository is None else OTHER_REPOSITORY
-        run = self._runs.start(claim, command, prompt, session=session, unset=unset, **options)
+        run = self._runs.start(claim, command, prompt, session=session, unset=unset, syncs_cwd=True, **options)
         self._wait(claim, spending, run)
         return run
 
@@ -311,7 +345,7 @@ class AgentHandler:
         """Go on from where the parent's agent has ended."""
         commit = self._result_of_parent(claim).get("commit")
         # Any worker can store a result. If the text began with a dash, git would take it for an option.
-        return commit if isinstance(commit, str) and re.fullmatch("[0-9a-f]{40,64}", commit) else None
+        return commit if isinstance(commit, str) and COMMIT.fullmatch(commit) else None
 
 
 def _started_with(run: Path) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from typing import Any, Final, NoReturn
 from openai_codex.client import CodexClient, CodexConfig
 from openai_codex.errors import CodexError, JsonRpcError
 from openai_codex.models import Notification, UnknownNotification
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
 POLL_SECONDS: Final = 0.05
 START_SECONDS: Final = 120.0
@@ -38,6 +38,12 @@ REFUSALS: Final[dict[str, dict[str, Any]]] = {
     "mcpServer/elicitation/request": {"action": "decline"},
 }
 ITEM_TYPES: Final = {"agentMessage": "agent_message", "commandExecution": "command_execution"}
+SANDBOXES: Final = {
+    "readOnly": "read-only",
+    "workspaceWrite": "workspace-write",
+    "dangerFullAccess": "danger-full-access",
+}
+"""The server's name for each sandbox, and the name by which it is asked for."""
 PRINTING: Final = threading.Lock()
 
 
@@ -48,9 +54,39 @@ class Thread(BaseModel):
 
 
 class Opened(BaseModel):
-    """The answer to `thread/start` and `thread/resume`."""
+    """The answer to `thread/start` and `thread/resume`: the thread, and the settings of its turns."""
 
     thread: Thread
+    model: str | None = None
+    provider: str | None = Field(None, alias="modelProvider")
+    effort: Any = Field(None, alias="reasoningEffort")
+    tier: Any = Field(None, alias="serviceTier")
+    approvals: Any = Field(None, alias="approvalPolicy")
+    sandbox: dict[str, Any] | None = None
+    profile: dict[str, Any] | None = Field(None, alias="activePermissionProfile")
+
+    def as_request(self) -> dict[str, Any]:
+        """Return the parameters that give a resumed thread these settings."""
+        settings: dict[str, Any] = {
+            "model": self.model,
+            "modelProvider": self.provider,
+            "approvalPolicy": self.approvals,
+        }
+        profile = str((self.profile or {}).get("id", ":"))
+        if profile.startswith(":"):  # One of Codex's own.
+            settings["sandbox"] = SANDBOXES.get(str((self.sandbox or {}).get("type")))
+        else:
+            settings["config"] = {"default_permissions": profile}
+        return {name: value for name, value in settings.items() if value is not None}
+
+    def differences(self, other: Opened) -> list[str]:
+        """Return the names of the settings in which two threads differ."""
+        names = ("model", "provider", "effort", "tier", "approvals", "sandbox")
+        return [name for name in names if getattr(self, name) != getattr(other, name)]
+
+
+class OldSettingsError(Exception):
+    """A resumed thread has kept settings that the worker no longer has."""
 
 
 class Turn:
@@ -99,6 +135,8 @@ class Turn:
             # A new thread would lack the same MCP server, and the conversation would be lost for nothing.
             is_gone = self._stage == "load" and "MCP server" not in error.message
             self._fail(f"{NO_SESSION}: {error.message}" if is_gone else error.message)
+        except OldSettingsError as error:
+            self._fail(f"{NO_SESSION}: it keeps its earlier {error}")
         except ValidationError as error:
             if self._stage == "turn":  # It may be running.
                 emit("turn.failed", status=f"an invalid {error.title}")
@@ -115,14 +153,26 @@ class Turn:
     def _open_thread(self) -> str:
         self._client.start()
         self._client.initialize()
-        # Codex could let another model approve its requests. With "user", they come to this client.
-        method, setup = "thread/start", {"approvalsReviewer": "user"}
-        if self._options.session is not None:
+        if self._options.session is None:
             # A new thread is in the server's folder anyway. Naming that would mark it as trusted in config.toml.
-            setup |= {"threadId": self._options.session, "cwd": str(Path.cwd())}
-            method, self._stage = "thread/resume", "load"
-        opened: Opened = self._client.request(method, {**setup}, response_model=Opened)
-        return opened.thread.id
+            return self._open("thread/start").thread.id
+        # A thread keeps the settings that it began with. One that is never stored shows what they would be now,
+        # also those that no configuration names.
+        present = self._open("thread/start", ephemeral=True)
+        self._stage = "load"
+        resumed = self._open(
+            "thread/resume", threadId=self._options.session, cwd=str(Path.cwd()), **present.as_request()
+        )
+        if kept := resumed.differences(present):
+            raise OldSettingsError(" and ".join(kept))
+        return resumed.thread.id
+
+    def _open(self, method: str, **parameters: Any) -> Opened:
+        # Codex could let another model approve its requests. With "user", they come to this client.
+        opened: Opened = self._client.request(
+            method, {"approvalsReviewer": "user", **parameters}, response_model=Opened
+        )
+        return opened
 
     def _follow(self, turn: str) -> None:
         usage = None
@@ -167,7 +217,9 @@ def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
     """Print what the agent says, and which tools it starts. What they return is left out."""
     if kind == "agentMessage":
         if method == "item/completed":
-            emit("item.completed", item={"type": ITEM_TYPES[kind], "text": item.get("text")})
+            emit(
+                "item.completed", item={"type": ITEM_TYPES[kind], "text": item.get("text"), "phase": item.get("phase")}
+            )
     elif method == "item/started" and kind != "userMessage":
         subject = {name: item[name] for name in ("command", "tool", "query", "path") if name in item}
         emit("item.started", item={"type": ITEM_TYPES.get(kind, kind), **subject})

@@ -10,7 +10,8 @@ standard library. The folder has these files:
 - `stop`: created by the worker if the program must end
 - `mcp.json`: what the tools of an agent need, also the password of the database; removed at the end
 - `bin`, `steps`: for a program that can take steps, the first folder of its PATH, and the files of `step_commands`
-- `end.json`: written last, when no process of the program lives any more
+- `end.json`: written last, when no process of the program lives any more, and what it has written is on the disk
+- `check-*`: the same kind of folder for each check of an agent's work
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import ctypes
 import fcntl
 import json
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -63,8 +65,13 @@ def main(folder: Path) -> None:
     (folder / "mcp.json").unlink(missing_ok=True)
     was_signalled = bool(signals) or any(code in (-number, 128 + number) for number in SIGNALS)
     text = json.dumps({"code": code, "why": why, "cannot_start": cannot_start, "was_signalled": was_signalled})
-    (folder / "end.part").write_text(text)
-    (folder / "end.part").rename(folder / "end.json")
+    disk = runpy.run_path(str(Path(__file__).parents[2] / "storage" / "disk.py"))  # The package is slow to import.
+    if program is not None and why is None:  # Only then does a later attempt take the run over.
+        disk["sync"](folder / "output")
+        if run.get("syncs_cwd"):
+            with suppress(FileNotFoundError):
+                disk["sync_file_systems"](Path(run["cwd"]), folder)
+    disk["write_synced"](folder / "end.json", text)
 
 
 def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any]) -> tuple[int, str | None]:

@@ -86,8 +86,9 @@ class RetryPlan:
 
     @cached_property
     def anew(self) -> set[int]:
-        """The steps after that one which the retry forgets."""
-        return {number for number in self.noted(Note.CLEANUP) if number > self.resume_at}
+        """The steps after that one which the retry forgets. A name says that a step must not run twice."""
+        named = {row.step for row in self.steps if row.name is not None}
+        return {number for number in self.noted(Note.CLEANUP) - named if number > self.resume_at}
 
     @cached_property
     def kept(self) -> list[int]:

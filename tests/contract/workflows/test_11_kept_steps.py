@@ -113,8 +113,8 @@ def test_11_21_a_kept_sleep_never_ends_early_and_is_not_slept_twice(queue, clock
 
 
 @pytest.mark.parametrize("is_named", [False, True])
-def test_11_8_a_cleanup_is_named_in_a_warning_and_taken_anew(queue, is_named):
-    """Also below a call, and in `except*`. It gets a new idempotency key."""
+def test_11_21_a_cleanup_is_in_a_warning_and_is_taken_anew_unless_it_has_a_name(queue, is_named):
+    """Also below a call, and in `except*`. Only an unnamed one gets a new idempotency key."""
     bank = Bank("charge")
 
     def order(payload, task):
@@ -134,10 +134,12 @@ def test_11_8_a_cleanup_is_named_in_a_warning_and_taken_anew(queue, is_named):
     task = run_to_end(queue, app)
     (warning,) = queue.retry_warnings([task.task_id])[task.task_id]
     assert warning.startswith("in the call to 'order'")
-    assert warning.endswith("anew if it reaches them: step 2, call 'pay'" + " named 'undo'" * is_named)
+    kept, anew = "what they undid: step 2, call 'pay' named 'undo'", "anew if it reaches them: step 2, call 'pay'"
+    assert warning.endswith(kept if is_named else anew)
     assert queue.explain(task.task_id).retry_warnings == (warning,)
     run_to_end(queue, app, task.task_id)
-    assert (bank.paid, len(bank.keys["unreserve"]), len(bank.keys["charge"])) == (["unreserve"] * 2, 2, 1)
+    count = 1 if is_named else 2
+    assert (bank.paid, len(bank.keys["unreserve"]), len(bank.keys["charge"])) == (["unreserve"] * count, count, 1)
 
 
 @on_sqlite

@@ -1,0 +1,42 @@
+"""Wait until files are on the disk. This uses only the standard library, because the supervisor loads it by itself."""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+
+def sync(file: Path) -> None:
+    """Wait until a file and its name are on the disk."""
+    for path in (file, file.absolute().parent):
+        descriptor = os.open(path, os.O_RDONLY)
+        with suppress(OSError):  # Some file systems cannot do this for a folder.
+            os.fsync(descriptor)
+            if sys.platform == "darwin":
+                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        os.close(descriptor)
+
+
+def write_synced(file: Path, text: str) -> None:
+    """Write a file that is either whole or missing, even after a power cut."""
+    part = file.with_name(f"{file.name}.part")
+    part.write_text(text, encoding="utf-8")
+    sync(part)
+    part.rename(file)
+    sync(file)
+
+
+def sync_file_systems(*folders: Path) -> None:
+    """Wait until everything on the file systems of these folders is on the disk, whichever program wrote it."""
+    for folder in {folder.stat().st_dev: folder for folder in folders}.values():
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            if sys.platform != "linux" or ctypes.CDLL(None).syncfs(descriptor) != 0:
+                os.sync()
+                sync(folder)
+        finally:
+            os.close(descriptor)

@@ -1,0 +1,81 @@
+"""A real agent mends its work after `--check`, and resumes a session only with its worker's present settings."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+import subprocess
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from tools.hosts.__main__ import Trial
+
+CHECK: Final = "sleep 0.5; grep -q right answer || { echo the answer is off by $((40 + 2)); exit 1; }"
+COMPLAINT: Final = "off by 42"
+"""It is in the check's output, but not in its command."""
+ATTEMPTS: Final = 10
+
+
+def mends(trial: Trial, rounds: int) -> str:
+    """The model corrects its answer only if the complaint arrives later in the conversation."""
+    shop = trial.folder / "shop"
+    git = ["git", "-C", str(shop), "-c", "user.name=me", "-c", "user.email=me@example.org"]
+    shop.mkdir()
+    subprocess.run([*git, "init", "--quiet"], check=True)
+    subprocess.run([*git, "commit", "--quiet", "--allow-empty", "--message", "First"], check=True)
+    options = ("--worktree", str(shop), "--check", CHECK)
+    wrong = trial.host.run("test -e answer || echo wrong > answer")
+    for number in range(1 + rounds):
+        steps = (wrong, {"say": "Done.", "until": COMPLAINT}, trial.host.run("echo right > answer"), {"say": "Mended."})
+        task_id = trial.send(*steps, max_attempts=ATTEMPTS)
+        for attempt in range(ATTEMPTS):
+            if trial.task(task_id)["ended_at"] is None:
+                _attempt(trial, options, is_killed=number > 0 and attempt < 2, with_agent=number % 2 == 0)
+        task = trial.task(task_id)
+        if task["state"] != "done" or task["result"].get("check") != CHECK:
+            return f"NO: round {number} is {task['state']}: {task['reason'] or task['last_error']}"
+        answer = subprocess.run([*git, "show", f"{task['result']['commit']}:answer"], capture_output=True, check=False)
+        if answer.stdout != b"right\n" or trial.processes():
+            return f"NO: round {number} has committed {answer.stdout!r}, and left {trial.processes()}"
+    task_id = trial.send(wrong, {"say": "Done."}, max_attempts=2)
+    for _ in range(2):
+        _attempt(trial, options, is_killed=False, with_agent=False)
+    if trial.task(task_id)["state"] != "failed" or COMPLAINT not in trial.recovery("show", task_id):
+        return "NO: work that never passes has not failed with the check's output"
+    return f"yes, and {rounds} of {rounds} with kills"
+
+
+def _attempt(trial: Trial, options: tuple[str, ...], *, is_killed: bool, with_agent: bool) -> None:
+    with trial.queue.engine.begin() as connection:  # There is no need to wait for a backoff or a lease.
+        connection.exec_driver_sql("UPDATE tasks SET available_at = 1 WHERE state = 'pending' AND queue = 'default'")
+        connection.exec_driver_sql("UPDATE tasks SET lease_until = 1 WHERE state = 'running'")
+    if not is_killed:
+        trial.recovery(*trial.worker("--once", *options))
+        return
+    command, quiet = trial.command(*trial.worker("--once", *options)), subprocess.DEVNULL
+    with subprocess.Popen(command, env=trial.environment, stdout=quiet, stderr=quiet) as worker:
+        time.sleep(random.uniform(0.3, 1.3) * trial.turn_seconds)
+        worker.kill()
+    for process_id in trial.processes() if with_agent else ():
+        with suppress(ProcessLookupError):
+            os.kill(process_id, signal.SIGKILL)
+
+
+def obeys_new_settings(trial: Trial) -> str:
+    """A session that had full access loses it when a stricter worker continues it."""
+    lax, strict = trial.host.access
+    first = trial.send(trial.host.run("touch lax"), {"say": "first"})
+    trial.recovery(*trial.worker("--once", access=lax))
+    if not (trial.folder / "work" / "lax").exists():
+        return f"NO: with full access, it has done nothing: {trial.task(first)['last_error']}"
+    script = trial.script(trial.host.run("touch strict"), {"say": "second"})
+    second = trial.queue.continue_task(first, script).task_id
+    trial.recovery(*trial.worker("--once", access=strict))
+    task = trial.task(second)
+    trial.queue.cancel(second)
+    if task["attempts"] == 0:
+        return f"NO: the strict worker has not begun: {task['last_error']}"
+    return "NO: it has kept its access" if (trial.folder / "work" / "strict").exists() else "yes"
