@@ -284,3 +284,22 @@ def test_9_1_the_sample_of_97fd088(empty_url, database_url):
         assert [task.task_id for task in queue.tasks(function="write", state="open")] == [told["post"]]
         post = run_request(queue, app, told["post"], answers={"editor": "yes"})
         assert (post.result, post.title, post.cost_usd, ran) == ("ABOUT TEA", "A post", 0.25, ["publish"])
+
+
+def test_9_1_the_sample_of_97339b4(empty_url, database_url):
+    """Its wait gets its event, its stored event is found, and its limit and its debounce hold."""
+    told, app = samples.load("97339b4", empty_url), recovery.App()
+    migrate(empty_url)
+    assert catalog_of(empty_url) == catalog_of(database_url)
+
+    @app.task(queue="orders", steps=True)
+    def ship(task, order: int) -> int:
+        return task.wait_for(f"paid:{order}", sender="agent-a")["cents"]
+
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8), principal="agent-a") as queue:
+        check_rows(queue, "97339b4", told)
+        queue.emit("paid:7", {"cents": 700}, to="orders")
+        orders = told["order"], queue.send(ship.message(8)).task_id
+        assert [run_request(queue, app, order).result for order in orders] == [700, 800]
+        assert len(queue.claim_batch("worker", 5, ["capped"])) == 1
+        assert [claim.payload for claim in queue.claim_batch("worker", 5, ["index"])] == [{"n": 2}]
