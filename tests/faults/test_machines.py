@@ -87,6 +87,18 @@ def test_9_10_a_url_that_cannot_be_read(url):
         open_engine(url)
 
 
+@pytest.mark.parametrize("password", ["to@p/secret", "to@p/sec/ret", "to@p?secret", "to@p:5/secret"])
+def test_9_10_an_unencoded_password_is_never_shown(password):
+    with pytest.raises(Misconfigured, match="%40") as raised:
+        open_engine(f"postgresql://me:{password}@localhost/shop")
+    assert "sec" not in str(raised.value)
+
+
+def test_9_10_a_sqlite_url_with_two_slashes():
+    with pytest.raises(Misconfigured, match="three slashes"):
+        open_engine("sqlite://shop.db")
+
+
 @only_postgresql
 def test_9_10_the_second_of_two_hosts(command, tmp_path):
     """The first is a folder without a socket."""

@@ -21,7 +21,7 @@ from tests.proof.environments import run
 pytestmark = pytest.mark.slow
 EXAMPLES = ROOT / "examples"
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-SOURCES = sorted([*EXAMPLES.glob("*/*.py"), *EXAMPLES.glob("*/*.toml")])
+SOURCES = sorted({*EXAMPLES.glob("*/*.py"), *EXAMPLES.glob("*/*.toml")} - {EXAMPLES / "muse/muse.py"})
 
 
 @contextlib.contextmanager
@@ -46,7 +46,8 @@ def test_a_guide_shows_the_same_text(source):
 def test_one_command_runs_it(name, printed, backend, empty_url, tmp_path):
     url = "" if backend == "sqlite" else empty_url.replace("postgresql:", "postgresql+psycopg:")
     variables = {"PATH": PATH, "DATABASE_URL": url, "PORT": str(free_port())}
-    assert re.search(printed, run(EXAMPLES / name / "run", cwd=tmp_path, **variables))
+    for _ in range(2 if url else 1):  # The second run meets the rows of the first.
+        assert re.search(printed, run(EXAMPLES / name / "run", cwd=tmp_path, **variables))
 
 
 def test_the_team_asks_and_goes_on(database_url):

@@ -68,6 +68,8 @@ def agent_remarks(task: Task) -> Iterator[str]:
     result = task.result if isinstance(task.result, dict) else {}
     if isinstance(result.get("branch"), str):
         yield f"Branch: {one_line(result['branch'])}"
+    if isinstance(result.get("check"), str) and "answer" in result:
+        yield f"Passed: {one_line(result['check'])}"
     if isinstance(tools := result.get("denied_tools"), list) and tools:
         yield f"Denied tools: {one_line(', '.join(map(str, tools)))}. The work may be incomplete."
 

@@ -131,7 +131,7 @@ def convert(
 def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
     """Yield the numbers between which each batch lies, and report it once it is converted."""
     total = connection.exec_driver_sql(f"SELECT count(*) FROM {tasks}").scalar_one()
-    report(f"Converting {total:,} tasks of release 905cba8.")
+    report(f"Converting {total:,} tasks of release 0.1.0 (schema 0002).")
     after = -1
     for converted in range(0, total, BATCH_TASKS):
         batch = f"SELECT arrival FROM {tasks} WHERE arrival > {after} ORDER BY arrival LIMIT {BATCH_TASKS}"

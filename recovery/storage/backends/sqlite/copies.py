@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -16,6 +15,7 @@ from recovery.storage.backends.sqlite import locks
 from recovery.storage.backends.sqlite.backend import create_file, module_of
 from recovery.storage.backends.sqlite.drivers import BUSY, LOCKED, make_durable
 from recovery.storage.backends.sqlite.forks import no_fork
+from recovery.storage.disk import sync
 
 TRIES_MAX: Final = 3
 LOCKS_LOST: Final = (
@@ -33,9 +33,9 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
         _create(part)
         if not any(_try_to_copy(pooled.driver_connection, part) for _ in range(TRIES_MAX)):
             raise Busy(LOCKS_LOST)
-        _sync(part)
+        sync(part)
         part.replace(file)  # Until then, the file is empty: a copy that was interrupted is not taken for a whole one.
-        _sync(file)
+        sync(file)
     except BaseException:
         part.unlink(missing_ok=True)
         file.unlink(missing_ok=True)
@@ -107,19 +107,6 @@ def _create(file: Path) -> None:
         raise Misconfigured("The file already exists. Choose a new name for the copy.") from error
     except OSError as error:
         raise Misconfigured(f"The file cannot be created: {error.strerror}.") from error
-
-
-def _sync(file: Path) -> None:
-    """Wait until a file and its name are on the disk."""
-    for path in (file, file.absolute().parent):
-        descriptor = os.open(path, os.O_RDONLY)
-        with suppress(OSError):  # Some file systems cannot do this for a folder.
-            os.fsync(descriptor)
-            if sys.platform == "darwin":
-                import fcntl
-
-                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-        os.close(descriptor)
 
 
 def _uri(path: Path, mode: str) -> str:
