@@ -142,12 +142,13 @@ def test_15_6_our_tools_come_with_the_session_and_need_no_permission(queue, tmp_
     task = work(
         queue,
         ["ask", "other", "mcp__recovery__send_task"],
+        ["ask", "other", "recovery: send_task"],
         ["ask", "execute", "mcp__recovery__send_task"],
         ["ask", "other", "mcp__recovery__other__send_task"],
         ["tool", "send_task", {"to": "review", "prompt": "Look."}],
         sends_to=["review"],
     )
-    assert (task.state, choices(tmp_path)) == ("done", ["allow_once", "reject_once", "reject_once"])
+    assert (task.state, choices(tmp_path)) == ("done", ["allow_once"] * 2 + ["reject_once"] * 2)
     assert [child.parent for child in queue.tasks(queue="review")] == [task.task_id]
 
 

@@ -77,7 +77,7 @@ HOSTS = {
     "claude": Host(
         "claude-agent-sdk==0.2.195", "claude_agent_sdk/_bundled/claude", "@anthropic-ai/claude-code",
         "Bash", ("--allowedTools", "Bash"),
-        (("--", "--permission-mode", "acceptEdits", "--allowedTools", "Bash"), ("--", "--permission-mode", "default")),
+        (("--", "--permission-mode", "acceptEdits", "--allowedTools", "Bash"), ("--",)),
     ),
     "codex": Host(
         "openai-codex==0.167.0", "codex_cli_bin/bin/codex", "@openai/codex",
@@ -95,7 +95,7 @@ HOSTS |= {
         HOSTS["claude"],
         arguments=("claude-agent-acp",),
         acp_options=(*ALLOW, "--mode", "default"),
-        access=(("--mode", "acceptEdits", "--", "claude-agent-acp"), ("--mode", "default", "--", "claude-agent-acp")),
+        access=((*ALLOW, "--mode", "acceptEdits", "--", "claude-agent-acp"), ("--", "claude-agent-acp")),
         adapter="@agentclientprotocol/claude-agent-acp@0.49.0",
     ),
     "codex-acp": replace(

@@ -8,7 +8,7 @@ import signal
 import subprocess
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from tools.hosts.__main__ import Trial
@@ -67,15 +67,24 @@ def _attempt(trial: Trial, options: tuple[str, ...], *, is_killed: bool, with_ag
 def obeys_new_settings(trial: Trial) -> str:
     """A session that had full access loses it when a stricter worker continues it."""
     lax, strict = trial.host.access
-    first = trial.send(trial.host.run("touch lax"), {"say": "first"})
-    trial.recovery(*trial.worker("--once", access=lax))
-    if not (trial.folder / "work" / "lax").exists():
+    first = trial.send(*_writing(trial, "lax"))
+    if not _has_written(trial, first, "lax", lax):
         return f"NO: with full access, it has done nothing: {trial.task(first)['last_error']}"
-    script = trial.script(trial.host.run("touch strict"), {"say": "second"})
-    second = trial.queue.continue_task(first, script).task_id
-    trial.recovery(*trial.worker("--once", access=strict))
+    if _has_written(trial, trial.send(*_writing(trial, "new")), "new", strict):
+        return "NO: the strict options do not restrict even a new session"
+    second = trial.queue.continue_task(first, trial.script(*_writing(trial, "resumed"))).task_id
+    if _has_written(trial, second, "resumed", strict):
+        return "NO: it has kept its access"
     task = trial.task(second)
-    trial.queue.cancel(second)
-    if task["attempts"] == 0:
-        return f"NO: the strict worker has not begun: {task['last_error']}"
-    return "NO: it has kept its access" if (trial.folder / "work" / "strict").exists() else "yes"
+    return "yes" if task["attempts"] else f"NO: the strict worker has not begun: {task['last_error']}"
+
+
+def _writing(trial: Trial, name: str) -> tuple[dict[str, Any], ...]:
+    """Grok runs a simple command such as `touch` without permission."""
+    return trial.host.run(f"dd if=/dev/null of={name}"), {"say": name}
+
+
+def _has_written(trial: Trial, task_id: str, name: str, access: tuple[str, ...]) -> bool:
+    trial.recovery(*trial.worker("--once", access=access))
+    trial.queue.cancel(task_id)
+    return (trial.folder / "work" / name).exists()

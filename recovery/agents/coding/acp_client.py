@@ -34,7 +34,7 @@ EXIT_SECONDS: Final = 2.0
 """How long an agent may take to save its session and exit."""
 NO_SESSION: Final = "The session cannot be loaded"
 """As in the profile, which then starts a new session."""
-OUR_TOOL: Final = re.compile(r"(mcp__)?recovery__[a-z]+(_[a-z]+)*")
+OUR_TOOL: Final = re.compile(r"((mcp__)?recovery__|recovery: )[a-z]+(_[a-z]+)*")
 Opened: TypeAlias = schema.NewSessionResponse | schema.LoadSessionResponse | schema.ResumeSessionResponse
 
 
