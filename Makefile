@@ -6,7 +6,7 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
-# BASE stands for the project with its dependencies, STAMP for the extras and tools as well. Both say which checkout the
+# BASE stands for the project with what the demos need, STAMP for all extras and tools as well. Both say which checkout the
 # environment was made for: in a folder that was moved or copied it is made anew, since its scripts hold its path.
 BASE := $(VENV)/.base
 STAMP := $(VENV)/.ready
@@ -129,23 +129,23 @@ bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--hel
 ONLY := one-slot,ten-slots,coroutines,waits,pgqueuer,bullmq,oban,huey
 COMPARED = --sqlite --embedded --rounds $(or $(ROUNDS),7) --out $(or $(OUT),bench-report)
 
-bench-peers: setup ## compare with other queues and plain SQL, in about ten minutes (ROUNDS=7, OUT=bench-report)
-	$(BIN)/recovery bench peers --tasks 1000 $(if $(ONLY),--only $(ONLY)) $(COMPARED)
+bench-peers: setup ## compare with other queues and plain SQL, in about 20 minutes (ROUNDS=7, OUT=bench-report)
+	$(BIN)/recovery bench peers $(if $(ONLY),--only $(ONLY)) $(COMPARED)
 	$(BIN)/recovery bench sending --tasks 1000 --only recovery,pgqueuer $(COMPARED)
 	$(BIN)/recovery bench floor --tasks 500 $(COMPARED)
 
 bench-claims: setup ## measure claims in difficult shapes, in about five minutes (OUT=bench-report)
 	$(BIN)/recovery bench contention round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
 
-baselines: setup ## measure all published figures again, also in Docker, in about two hours
-	$(MAKE) bench-peers bench-claims ONLY= OUT=benchmarks/baselines
-	$(BIN)/recovery bench contention --sqlite --container --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench end-to-end callers growth --sqlite --embedded --container --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench cost strategies --sqlite --embedded --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench latency --sqlite --embedded --only recovery,pgqueuer --rounds 5 --out benchmarks/baselines
-	$(BIN)/recovery bench waiting steady --sqlite --embedded --out benchmarks/baselines
-	$(BIN)/recovery bench fan-out calls --sqlite --embedded --rounds 3 --out benchmarks/baselines
-	$(BIN)/recovery bench footprint memory status --sqlite --embedded --rows 1000000 --out benchmarks/baselines
+PUBLISHED := --out benchmarks/baselines
+
+baselines: setup ## measure all published figures again, also in Docker, in about three hours
+	$(BIN)/recovery bench peers --only $(ONLY) --sqlite --embedded --rounds 7 $(PUBLISHED)
+	$(BIN)/recovery bench senders --sqlite --rounds 7 $(PUBLISHED)
+	$(BIN)/recovery bench contention --sqlite --container $(PUBLISHED)
+	$(BIN)/recovery bench contention --shape all --sqlite --embedded $(PUBLISHED)
+	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
+	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)
 
 # Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
 # The old lock is read first, so that only what must change does; UPGRADE=1 takes the newest of everything.
@@ -155,7 +155,7 @@ COMPILE = $(or $(wildcard $(BIN)/uv),uv) pip compile pyproject.toml --no-emit-pa
 lock: ## remake both lock files from pyproject.toml (UPGRADE=1: take the newest of everything)
 	$(COMPILE) --all-extras --group dev $(if $(UPGRADE),--upgrade) --output-file requirements.lock \
 	  --no-emit-package openai-codex-cli-bin
-	$(COMPILE) --group build --constraints requirements.lock --output-file tools/requirements-base.lock
+	$(COMPILE) --extra http --group build --constraints requirements.lock --output-file tools/requirements-base.lock
 
 wheel: setup ## build the wheel and the source archive into dist/
 	rm -rf dist

@@ -86,9 +86,8 @@ BARS = {
 
 def draw(name: str, points: list[Point], file: Path) -> None:
     """Draw the picture of a scenario."""
-    if name == "peers":  # Only the workers that are compared, if any were measured.
-        equal = [point | {"panel": _peers_panel(point)} for point in points if "slots" in point]
-        points = equal or [point | {"panel": "one process"} for point in points]
+    if name == "peers":
+        points = _headline_peers(points)
     with rc_context(STYLE):
         figure = Figure(layout="constrained")
         if name == "contention":
@@ -137,15 +136,28 @@ def _contention_line(point: Point) -> str:
     return f"{worker} --slots {point['batch']}" if worker == "recovery work" else f"plain SQL: {worker}"
 
 
+def _headline_peers(points: list[Point]) -> list[Point]:
+    """Choose the comparisons that most users ask for, with workers that may run equally many tasks at once."""
+    workers = [point | {"panel": _peers_panel(point)} for point in points if "slots" in point]
+    usual = [
+        point
+        for point in workers
+        if point["slots"] == 1
+        or (point["slots"] == 10 and point["database"] != "SQLite" and "no limit" not in point["queue"])
+    ]
+    return usual or workers or [point | {"panel": "one process"} for point in points]
+
+
 def _peers_panel(point: Point) -> str:
     slots = "one slot" if point["slots"] == 1 else f"{point['slots']} slots"
     return slots + (f", handlers wait {point['handler_ms']} ms" if point["handler_ms"] else "")
 
 
-def _bar_text(point: Point, column: str) -> str:
-    notes = [f"{point['most_handlers_at_once']:,.0f} at once"] if "most_handlers_at_once" in point else []
-    notes += [f"recovery {point['ratio']:.2f}x"] if column != "ratio" and "ratio" in point else []
-    return cell(point[column]) + (f"  ({'; '.join(notes)})" if notes else "")
+def _bar_text(point: Point, column: str, panel: list[Point]) -> str:
+    """Another queue's bar also says how long ours is beside it."""
+    ours = next((other[column] for other in panel if _is_ours(other)), None)
+    is_compared = ours is not None and column != "ratio" and "ratio" in point and not _is_ours(point)
+    return cell(point[column]) + (f"  (recovery: {ours / point[column]:.2f}x)" if is_compared else "")
 
 
 def _values(points: list[Point], column: str) -> list[Any]:
@@ -230,10 +242,10 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
         values = [point[column] for point in ranked]
         colours = [OURS if _is_ours(point) else OTHERS for point in ranked]
         bars = axes.barh([label.format_map(point) for point in ranked], values, color=colours)
-        axes.bar_label(bars, [_bar_text(point, column) for point in ranked], padding=3)
+        axes.bar_label(bars, [_bar_text(point, column, own) for point in ranked], padding=3)
         if column == "ratio":
             axes.axvline(1, color=OTHERS, linestyle=":", zorder=0)
-        axes.margins(x=0.9 if column != "ratio" and any("ratio" in point for point in points) else 0.12)
+        axes.margins(x=0.55 if column != "ratio" and any("ratio" in point for point in points) else 0.12)
         axes.xaxis.set_visible(False)
         axes.spines.bottom.set_visible(False)
         axes.set_title(heading, fontsize=10, loc="left")

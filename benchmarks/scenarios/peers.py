@@ -58,7 +58,7 @@ def _comparison(slots: int, *rows: Row, handler_ms: int = 0) -> tuple[Row, ...]:
 
 
 COMPARISONS = (
-    _comparison(1, _recovery("one-slot", 1, 0.5, "function"), _pgqueuer(1, 0.5), _bullmq(1, 0.5), _huey(1, 1, 10)),
+    _comparison(1, _recovery("one-slot", 1, 1, "function"), _pgqueuer(1, 1), _bullmq(1, 1), _huey(1, 1, 10)),
     _comparison(
         10,
         _recovery("ten-slots", 10, 2),
@@ -72,17 +72,17 @@ COMPARISONS = (
     _comparison(500, _recovery("coroutines", 500, 10), _pgqueuer(500, 10), _oban(500, 5), _huey(1, 1, 10)),
     _comparison(
         10,
-        _recovery("waits", 10, 0.25, "delayed"),
-        _pgqueuer(5, 0.25, limit=10),
+        _recovery("waits", 10, 0.5, "delayed"),
+        _pgqueuer(5, 0.5, limit=10),
         _pgqueuer(10, 1),
-        _bullmq(10, 0.25),
-        _oban(10, 0.25),
-        _huey(0.25, 10),
+        _bullmq(10, 0.5),
+        _oban(10, 0.5),
+        _huey(0.5, 10),
         handler_ms=HANDLER_MS,
     ),
 )
 OTHERS = (
-    Row("earlier", "recovery work of {earlier}", queues.EARLIER, 0.5, {"handler": "function"}),
+    Row("earlier", "recovery work of {earlier}", queues.EARLIER, 1, {"handler": "function"}),
     Row("threads", "recovery work, 32 threads", queues.RECOVERY, 2, {"handler": "function", "slots": 32}),
     Row("batch", "recovery, loop over claim_batch", queues.RECOVERY, 5),
     Row("persist-queue", "persist-queue, loop", queues.PERSIST_QUEUE),
