@@ -44,6 +44,10 @@ CONTENTION = {
     "lock_wait_percent": "Time waiting for locks, %",
     "claim_p99_ms": "Claim latency (p99), ms",
 }
+CONTENTION_NOTE = (
+    "Compare the dashed lines with each other: plain SQL claims one task at a time, and skips most of what a queue "
+    "does.\nA claim of recovery work takes as many tasks as it has free slots, and also stores the last results."
+)
 WORKER_COLOURS = {
     "loop": "#7fb0dc",
     "recovery work": "#1f4e79",
@@ -109,7 +113,8 @@ def _contention(figure: Figure, points: list[Point]) -> None:
     """A row for each database, and in each panel a line for each way to claim. Large batches would dwarf the rest."""
     points = [point for point in points if point.get("worker", "loop") != "loop" or point["batch"] == 1] or points
     databases = _values(points, "database")
-    figure.set_size_inches(11, 0.2 + 2.9 * len(databases))
+    figure.set_size_inches(11, 0.5 + 2.9 * len(databases))
+    figure.supxlabel(CONTENTION_NOTE, fontsize=9)
     for row, database in zip(figure.subplots(len(databases), 3, squeeze=False), databases, strict=True):
         own = [point | {"line": _contention_line(point)} for point in points if point["database"] == database]
         positions = {workers: position for position, workers in enumerate(sorted(_values(own, "workers")))}
