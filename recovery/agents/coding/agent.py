@@ -100,7 +100,8 @@ class AgentHandler:
         if folder is not None and repository is not None:
             raise Misconfigured("Choose a folder or a worktree, not both.")
         self._queue, self._runs, self._name = queue, Runs(queue), Path(agent).name
-        self._instructions, self._check = instructions, None if check is None else Check(self._runs, check)
+        self._instructions = instructions
+        self._check = None if check is None else Check(self._runs, check, url_of(queue))
         self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
         self._asks = checked_names(asks, "--ask") if asks else ()
         self._has_tools = bool(sends_to or asks)
