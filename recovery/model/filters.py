@@ -37,7 +37,7 @@ class TaskFilter:
     """A task must meet every criterion that is not None. Raises InvalidEnvelope for a wrong value."""
 
     text: str | None = criterion(
-        TITLE, "Search", "--text TEXT", "Only tasks with this text in the title, message id, function name or error."
+        TITLE, "Search", "--text TEXT", "Only tasks with this text in the title, an id, the function name or the error."
     )
     search: str | None = criterion(
         TITLE, "Title or message id", "--search TEXT", "Only tasks with this text in the title or the message id."

@@ -82,7 +82,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     served = [status for status in queues if status.waiting and obstacle(status, workers) is None]
     concerns = (
         *survey.questions(queues),
-        *_blocked(queues, workers),
+        *_blocked(queues, workers, delays),
         *(concern for status in served for concern in delays.backlog(status, workers)),
         *(delays.running_long() if any(status.running for status in queues) else ()),
         *_ignored_limits(queues, workers),
@@ -105,7 +105,7 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
         return Obstacle(kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue))
     serving = [worker for worker in workers if worker.is_alive and status.queue in worker.queues]
     if not serving:
-        command = suggested("work", queue=status.queue, handler="MODULE:FUNCTION")
+        command = suggested("work", queue=status.queue)
         # A program that calls `claim` itself shows only by its running tasks.
         return None if status.running else Obstacle(kinds.NO_WORKER, "no worker serves the queue", command)
     pauses = {worker.owner: pause for worker in serving for pause in worker.pauses if pause.queue == status.queue}
@@ -131,11 +131,12 @@ def pause_text(pause: WorkerPause) -> str:
     return f"paused{until}: {_short(pause.reason)}"
 
 
-def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], delays: Delays) -> Iterator[Concern]:
     for status in queues:
         if status.waiting and (why := obstacle(status, workers)):
             sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
-            yield Concern(why.kind, status.waiting, sentence, why.command, status.queue)
+            command = delays.worker_command(status.queue) if why.kind == kinds.NO_WORKER else why.command
+            yield Concern(why.kind, status.waiting, sentence, command, status.queue)
 
 
 def _ignored_limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:

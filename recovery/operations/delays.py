@@ -97,15 +97,20 @@ class Delays(Repository):
         """Say what holds a queue back, and what would help. It needs `factor` times its present speed."""
         if status.limit is not None and status.limit.reason is not None:
             return status.limit.reason, suggested("limit", status.queue)
-        slots, tasks = slots_of(status.queue, workers), self.tables.tasks
-        waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING))
-        first = first_by(waiting.where(tasks.c.queue == status.queue), tasks.c.priority.desc(), tasks.c.available_at)
-        code = {"app": "MODULE:APP"} if self.execute(first).scalar() else {"handler": "MODULE:FUNCTION"}
+        slots = slots_of(status.queue, workers)
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, 10))
-        command = suggested("work", queue=status.queue, slots=str(more), **code)
+        command = self.worker_command(status.queue, more)
         if slots is None:
             return f"{status.running} are running; add slots or workers", command
         return f"{slots.busy} of {slots.count} slots are busy; add slots or workers", command
+
+    def worker_command(self, queue: str, slots: int | None = None) -> str:
+        """Suggest a worker of the kind that the next task of a queue needs."""
+        tasks = self.tables.tasks
+        waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
+        first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)
+        code = {"app": "MODULE:APP"} if self.execute(first).scalar() else {"handler": "MODULE:FUNCTION"}
+        return suggested("work", queue=queue, slots=None if slots is None else str(slots), **code)
 
     def running_long(self) -> Iterator[Concern]:
         """Yield the running tasks of each function, or else queue, that have run far longer than is usual for it."""

@@ -70,9 +70,12 @@ def test_8_14_every_view_has_the_same_answer(queue, clock, run, database_url):
     for concern in queue.overview().attention:
         listed = {json.loads(line)["task_id"] for line in run(f"{concern.command} --json").splitlines()}
         assert listed == set(concern.task_ids) == set(tasks[concern.kind])
-        assert all(concern.sentence.partition(":")[0] in view and concern.command in view for view in views)
+        headline = concern.headline or concern.sentence.partition(":")[0]
+        assert all(headline in view for view in views)
+        # For groups, the page has buttons.
+        assert all(concern.command in view for view in (views[:2] if concern.groups else views))
     assert len(json.loads(run("recovery status --json"))["attention"]) == 4
-    assert "ENDED" not in run("recovery status --no-totals")
+    assert "ENDED" not in run("recovery status --no-totals").partition("LAST MINUTE")[0]
 
 
 def test_8_14_older_bad_ends_are_one_line_until_they_are_settled(queue, clock, run):

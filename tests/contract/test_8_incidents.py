@@ -122,6 +122,9 @@ def test_8_2_filters_by_error_and_their_counts(queue, clock):
         ({"cause": "KeyError"}, 0),
         ({"cause": "KEYERROR", "state": "retrying"}, 1),
         ({"text": "REFUND"}, 2),
+        ({"text": "refund()"}, 2),
+        ({"text": "()"}, 0),
+        ({"text": queue.tasks()[0].task_id[:12]}, 1),
         ({"text": "vat-1"}, 1),
         ({"text": "order"}, 0),
         ({"search": "refund"}, 0),
@@ -206,6 +209,14 @@ def test_8_18_the_endings_at_the_start_of_a_long_backlog_are_exact(queue, clock,
     assert queue.workload().queues == (QueueFlow("default", 0, 5),)
 
 
+@pytest.mark.parametrize(("function", "option"), [("invoice", "--app"), (None, "--handler")])
+def test_8_14_the_suggested_worker_fits_the_waiting_tasks(queue, function, option):
+    send(queue, 1, function)
+    (concern,) = queue.overview().attention
+    assert concern.kind == "no_worker"
+    assert option in concern.command
+
+
 def test_8_14_a_queue_that_keeps_falling_behind(queue, clock):
     for _ in range(10):
         send(queue, 10)
@@ -215,6 +226,7 @@ def test_8_14_a_queue_that_keeps_falling_behind(queue, clock):
     assert (concern.count, concern.queue) == (78, "default")
     assert "2 of 2 slots are busy" in concern.sentence
     assert "--slots" in concern.command
+    assert queue.explain(queue.tasks()[0].task_id).next.endswith("but 2 of 2 slots are busy")
     finish(queue, clock, 40, 1)  # Workers were added.
     assert not concerns(queue)
 

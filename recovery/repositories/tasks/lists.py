@@ -109,8 +109,11 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             parts = [""] if value == NO_MESSAGE else value.split(AT)
             condition = sa.and_(*(_has_in_error(tables, part) for part in parts))
         case "text":
-            is_in_name = _function_in(inbox.c.payload).regexp_match("".join(map(_in_any_case, value)))
-            condition = _condition(tables, "search", value) | is_in_name | _has_in_error(tables, value)
+            in_name = "".join(map(_in_any_case, value.removesuffix("()") or value))
+            condition = _condition(tables, "search", value) | _has_in_error(tables, value)
+            condition |= _function_in(inbox.c.payload).regexp_match(in_name)
+            if re.fullmatch("[0-9a-f]{8,}", value):
+                condition |= sa.func.substr(inbox.c.task_id, 1, len(value)) == value
         case "since" | "until" | "ended_since" | "ended_until":
             at = tasks.c.ended_at if name.startswith("ended") else tasks.c.received_at
             condition = at >= value if name.endswith("since") else at < value
