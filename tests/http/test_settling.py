@@ -55,6 +55,16 @@ def test_11_8_every_way_to_retry_has_the_same_warnings(api, firm, client, comman
     assert boss.retry(request).warnings == warnings
 
 
+def test_11_8_the_page_shows_a_warning_that_many_tasks_share_once(api, firm):
+    task_ids = [ack.task_id for ack in firm.send_all([Message("pay", {}, max_attempts=1) for _ in range(3)])]
+    for claim in firm.claim_batch("w", 3, ["pay"]):
+        firm.fail(claim, "broke")
+    (warning,) = firm.retry_warnings(task_ids)[task_ids[0]]
+    text = Visitor(api, "boss", operates=True).get("/all/retry?state=failed").text
+    assert text.count(warning[1:]) == 1
+    assert "and 2 more" in text
+
+
 @pytest.mark.slow
 @on_sqlite
 def test_6_13_a_worker_with_a_token_takes_named_and_kept_steps(firm, client):

@@ -58,8 +58,11 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
     if action == "cancel":  # An open task can come to fit the filter, even by the cancellation of another one.
         values["fields"]["confirmed"] = "-".join(task_id[:ID_CHARACTERS] for task_id in task_ids)
     warnings = await site.service.call(site.service.queue.retry_warnings, task_ids if action == "retry" else ())
-    values["warned"] = {task_id: (names[task_id], texts) for task_id, texts in islice(warnings.items(), WARNED_MAX)}
-    values["more_warned"] = len(warnings) - len(values["warned"])
+    alike: dict[tuple[str, ...], list[str]] = {}
+    for task_id, lines in warnings.items():
+        alike.setdefault(tuple(lines), []).append(task_id)
+    values["warned"] = [(ids, names[ids[0]], lines) for lines, ids in islice(alike.items(), WARNED_MAX)]
+    values["more_warned"] = sum(map(len, islice(alike.values(), WARNED_MAX, None)))
     return await site.render("confirm", request, access, **values, **await site.details(examples, access))
 
 
