@@ -111,11 +111,12 @@ def use(way):
 engine = queue.engine
 parents = driver()
 for way in ("engine", "threads", "close"):
+    queue.send("default", {})  # The queue keeps the connection of its last write.
     if fork() == 0:
         use(way)
         os._exit(0)
     assert os.wait()[1] == 0, way
-    queue.send("default", {})
+    queue.counts()
     assert driver() is parents, way
 """
 PARENT_CLOSES = """

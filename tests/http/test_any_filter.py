@@ -7,12 +7,19 @@ from urllib.parse import urlencode
 import pytest
 
 from recovery import AuthContext, Envelope
+from recovery.model.failures import cause_of
 from recovery.model.filters import CRITERIA
 from recovery.model.states import TASK_ENDED
 
 PIECES = ("a", "A", "é", "É", "e\u0301", "%", "_", "\\", "*", "[a]", " ", "'", "1", "😀", "retry:")
 NAMES = ("q", "Q", "q ", "q%", "é", "1", "1.0")
+ERRORS = ("no", "KeyError: 'a%_' (at shop.py:3)", "KeyError: [A] (at shop.py:4)", "no; \\ *")
+TEXTS = ("a", "A", "_", "\\", "*", "[a]", "'", "😀")
+"""Pieces that are in no function's name."""
 MEETS = {
+    "error": lambda task, part: part.lower() in error_of(task).lower(),
+    "cause": lambda task, cause: error_of(task) and cause_of(error_of(task)) == cause,
+    "text": lambda task, part: part in task.message_id or part.lower() in error_of(task).lower(),
     "search": lambda task, value: value in task.message_id,
     "state": lambda task, state: (
         task.state == state
@@ -27,6 +34,10 @@ MEETS = {
     "ended_until": lambda task, until: task.ended_at is not None and task.ended_at < until,
 }
 """Any other criterion is equal to the field of its name."""
+
+
+def error_of(task):
+    return (task.last_error if task.ended_at is None else task.reason) or ""
 
 
 def meets(task, wanted):
@@ -52,7 +63,7 @@ def fill(queue, clock, rng):
             queue.send(name, {}, message_id=f"child {number}", parent=claim)
             queue.finish(claim, 1)
         elif number % 7 == 1:
-            queue.fail(claim, "no", retryable=False)
+            queue.fail(claim, ERRORS[number % 4], retryable=False)
             queue.retry(claim.task_id)
         elif number % 7 == 2:
             queue.cancel(claim.task_id)
@@ -65,7 +76,9 @@ def random_filter(tasks, rng):
     task = rng.choice(tasks)
     values = {"root": task.root or task.task_id, "message_id": "".join(rng.choices(PIECES, k=rng.choice([1, 1, 2])))}
     values |= {name: rng.choice(tasks).received_at for name in CRITERIA if name.endswith(("since", "until"))}
-    values["search"] = values["message_id"]
+    values["search"] = values["error"] = values["message_id"].strip() or "a"
+    values["text"] = rng.choice(TEXTS)
+    values["cause"] = cause_of(rng.choice(ERRORS))
     names = rng.sample(list(CRITERIA), rng.randint(1, 3))
     chosen = {name: values[name] if name in values else getattr(task, name) for name in names}
     return {name: value for name, value in chosen.items() if value is not None}
@@ -79,6 +92,8 @@ def test_8_2_any_filter(open_queue, clock, remote, api, token, command):
     assert {task.state for task in tasks} >= {"pending", "running", *TASK_ENDED}
     assert [status.queue for status in queue.queues()] == sorted({task.queue for task in tasks})
     filters = [random_filter(tasks, rng) for _ in range(60)] + [{"message_id": piece} for piece in PIECES]
+    filters += [{name: piece} for name in ("error", "text") for piece in TEXTS]
+    filters += [{"cause": cause_of(error)} for error in ERRORS]
     filters += [{"state": state} for state in CRITERIA["state"].rule.schema["enum"]]
     for number, wanted in enumerate(filters):
         expected = [task for task in tasks if meets(task, wanted)]

@@ -44,7 +44,7 @@ def test_9_2_workers_of_97339b4_run_through_the_upgrade(commands, tmp_path):
     migrate(old.url)
     workers += [new.start(*work), old.start(*work)]
     with Queue.open(old.url, principal="me") as queue:
-        wait_for(lambda: len(queue.workers()) == 3)
+        wait_for(lambda: len(queue.workers()) == 6)
         for number in range(2, 201):
             queue.send("default", {"n": number})
         wait_for(lambda: not queue.count_tasks(state="open"))

@@ -16,7 +16,7 @@ def test_status(command):
     command.send(line("a", max_attempts=1), line("b", queue="code"), line("late", deadline=1))
     command.work("permanent")
     text = command.run("status", COLUMNS="80").out
-    rows = {row.split()[0]: row.split()[1:] for row in text.splitlines() if row}
+    rows = {row.split()[0]: row.split()[1:] for row in text.partition("LAST MINUTE")[0].splitlines() if row}
     assert rows["code"][:4] == ["1", "0", "0", "0"]
     assert rows["default"] == ["0", "0", "0", "2"]
     assert "recovery work --queue code" in text
