@@ -100,7 +100,7 @@ def test_a_person_presses_every_button(command, page):
         expect(page.get_by_role("heading", name=re.compile(r"^first .*\(retry\)$"))).to_be_visible()
         look(page)
         assert "it was the network" in str(queue.explain(failed))
-        page.get_by_label("Search by title or message id").fill("second")
+        page.get_by_label("Search by title").fill("second")
         page.get_by_role("button", name="Search").click()
         page.get_by_role("link", name="second").click()
         press(page, "Cancel")
