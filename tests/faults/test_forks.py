@@ -92,7 +92,7 @@ url, fork = sys.argv[1], ctypes.PyDLL(None).fork
 queue = recovery.Queue.open(url, principal="shop")
 """
 FIRST_USE = """
-import threading
+import itertools, threading
 
 def driver():
     with engine.connect() as connection:
@@ -110,8 +110,9 @@ def use(way):
 
 engine = queue.engine
 parents = driver()
-for way in ("engine", "threads", "close"):
-    queue.send("default", {})  # The queue keeps the connection of its last write.
+for way, is_kept in itertools.product(("engine", "threads", "close"), (False, True)):
+    if is_kept:
+        queue.send("default", {})  # The queue keeps the connection of its last write out of the pool.
     if fork() == 0:
         use(way)
         os._exit(0)
@@ -135,7 +136,7 @@ assert os.wait()[1] == 0
 def test_9_5_a_fork_that_python_is_not_told_of(queue, database_url):
     """UWSGI forks in C. Whatever the child uses first, it leaves the parent's connection alone."""
     subprocess.run([sys.executable, "-c", IN_C + FIRST_USE, database_url], check=True, timeout=60)
-    assert queue.counts().received == 7
+    assert queue.counts().received == 11
 
 
 @pytest.mark.slow

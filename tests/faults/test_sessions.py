@@ -45,9 +45,11 @@ def test_9_3_each_write_has_the_settings_of_the_library(queue, seen):
         queue.send("default", {})
         queue.finish(queue.claim("w"), 1)
         assert seen == [("on", "read committed", "off", "30s", "500ms")] * 3
+        queue.counts()  # This returns the connection of the last write to the pool.
+        seen.clear()
         with queue.engine.begin():
             pass
-        assert seen[3:] == [DEFAULTS]
+        assert seen == [DEFAULTS]
         seen.clear()
 
 
