@@ -70,8 +70,11 @@ class Awaited:
 
 def through_repositories(queue: Queue, engine: sa.Engine) -> None:
     """Make each call of a queue that a repository also offers through that repository, in a transaction of `engine`."""
+    process_id = os.getpid()
 
     def call(kind: type, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        if os.getpid() != process_id:  # An application has to do this for an engine that is not prepared.
+            engine.dispose(close=False)
         with engine.begin() as connection:
             return getattr(kind(connection, queue.settings), name)(*args, **kwargs)
 
