@@ -55,3 +55,8 @@ def slots_of(queue: str, workers: Iterable[WorkerStatus]) -> WorkerSlots | None:
     if not serving or not all(worker.slots for worker in serving):
         return None
     return WorkerSlots((queue,), sum(slots.count for slots in groups), sum(slots.busy for slots in groups))
+
+
+def busy_text(slots: WorkerSlots) -> str:
+    """Say how many of the slots are busy."""
+    return f"{slots.busy} of {slots.count} slots are busy"

@@ -67,7 +67,8 @@ class Obstacle(NamedTuple):
 
     kind: str
     reason: str
-    command: str
+    command: str | None = None
+    """None if the remedy is a new worker, whose command depends on the waiting tasks."""
 
 
 def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
@@ -105,9 +106,8 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
         return Obstacle(kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue))
     serving = [worker for worker in workers if worker.is_alive and status.queue in worker.queues]
     if not serving:
-        command = suggested("work", queue=status.queue)
         # A program that calls `claim` itself shows only by its running tasks.
-        return None if status.running else Obstacle(kinds.NO_WORKER, "no worker serves the queue", command)
+        return None if status.running else Obstacle(kinds.NO_WORKER, "no worker serves the queue")
     pauses = {worker.owner: pause for worker in serving for pause in worker.pauses if pause.queue == status.queue}
     if len(pauses) < len(serving):
         return None
@@ -117,12 +117,12 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
     return Obstacle(kinds.WORKERS_PAUSED, f"{who} {pause_text(first)}", command)
 
 
-def obstacle_in(connection: sa.Connection, settings: Settings, queue: str) -> Obstacle | None:
+def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
     """The same for a queue whose tasks were not counted."""
-    repository, tasks = WorkerRepository(Unit(connection, settings)), settings.tables.tasks
+    repository, tasks = WorkerRepository(unit), unit.settings.tables.tasks
     any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
     running = int(repository.execute(sa.select(any_running)).scalar_one())
-    return obstacle(QueueStatus(queue, 0, 0, running, 0, None, repository.pauses().get(queue)), repository.seen())
+    return obstacle(QueueStatus(queue, 0, 0, running, 0, None, repository.pauses().get(queue)), workers)
 
 
 def pause_text(pause: WorkerPause) -> str:
@@ -135,7 +135,7 @@ def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], del
     for status in queues:
         if status.waiting and (why := obstacle(status, workers)):
             sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
-            command = delays.worker_command(status.queue) if why.kind == kinds.NO_WORKER else why.command
+            command = why.command or delays.worker_command(status.queue)
             yield Concern(why.kind, status.waiting, sentence, command, status.queue)
 
 

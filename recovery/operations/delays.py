@@ -17,7 +17,7 @@ from recovery.model.messages import QueueStatus, Task, WorkerStatus
 from recovery.model.overview import EXAMPLES_MAX, Concern
 from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import suggested
-from recovery.model.workload import slots_of
+from recovery.model.workload import busy_text, slots_of
 from recovery.operations.workload import MINUTE, Flow, Runs, WorkloadRepository
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository, first_by
@@ -102,7 +102,7 @@ class Delays(Repository):
         command = self.worker_command(status.queue, more)
         if slots is None:
             return f"{status.running} are running; add slots or workers", command
-        return f"{slots.busy} of {slots.count} slots are busy; add slots or workers", command
+        return f"{busy_text(slots)}; add slots or workers", command
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
         """Suggest a worker of the kind that the next task of a queue needs."""
