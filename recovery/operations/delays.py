@@ -105,7 +105,7 @@ class Delays(Repository):
         return f"{busy_text(slots)}; add slots or workers", command
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
-        """Suggest a worker of the kind that the next task of a queue needs."""
+        """Return a command that starts a worker: with `--app` if the next task names a function, else `--handler`."""
         tasks = self.tables.tasks
         waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
         first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)
