@@ -32,9 +32,10 @@ class Watches:
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
         self._transactions, self._settings = transactions, settings
-        self._of_queues = partial(self._look, ReadinessRepository.of_queues)
-        self._of_recipients = partial(self._look, ReadinessRepository.of_recipients)
-        self._of_tasks = partial(self._look, ReadinessRepository.of_tasks)
+        # Not bound methods: a reference cycle would keep the connections of a dropped queue open.
+        self._of_queues = partial(_look, transactions, settings, ReadinessRepository.of_queues)
+        self._of_recipients = partial(_look, transactions, settings, ReadinessRepository.of_recipients)
+        self._of_tasks = partial(_look, transactions, settings, ReadinessRepository.of_tasks)
 
     def tasks(self, queues: Sequence[str], wake: Wake, *, competes: bool = False) -> Watching:
         """Wake when a task is claimable. Of many callers that compete, and leave with a task, only a few are woken."""
@@ -58,12 +59,16 @@ class Watches:
     def _watching(self, watches: Sequence[Watch]) -> Watching:
         return watching(self._transactions.engine, watches) if self._settings.clock is None else nullcontext()
 
-    def _look(
-        self, method: Callable[[ReadinessRepository, Collection[str]], dict[str, Outlook]], keys: Collection[str]
-    ) -> dict[str, Outlook]:
-        return self._transactions.read(
-            lambda connection: method(ReadinessRepository(Unit(connection, self._settings)), keys), by_index=True
-        )
+
+def _look(
+    transactions: Transactions,
+    settings: Settings,
+    method: Callable[[ReadinessRepository, Collection[str]], dict[str, Outlook]],
+    keys: Collection[str],
+) -> dict[str, Outlook]:
+    return transactions.read(
+        lambda connection: method(ReadinessRepository(Unit(connection, settings)), keys), by_index=True
+    )
 
 
 class Alarm:

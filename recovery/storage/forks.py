@@ -47,6 +47,11 @@ def abandon(inherited: object) -> None:
     _abandoned.append(inherited)
 
 
+def has_unnoticed_fork() -> bool:
+    """Whether this is a child that has not yet reset what it has inherited."""
+    return os.getpid() != _process_id
+
+
 def notice_fork() -> None:
     """If this is a child that has not yet done so, reset what it has inherited. Its other threads wait for that."""
     global _process_id

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import weakref
 from contextlib import suppress
+from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.storage.forks import abandon, notice_fork
+from recovery.storage.backends import backend_of
+from recovery.storage.forks import abandon, call_after_fork, has_unnoticed_fork, notice_fork
+
+_dropped_engines: Final[list[sa.Engine]] = []
+"""The SQLite engines of queues that were garbage-collected. Opening the next queue disposes of them."""
 
 
 class Spare:
@@ -16,8 +22,14 @@ class Spare:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Close the spare connection whenever the engine is disposed of."""
-        sa.event.listen(engine, "engine_disposed", lambda _: self.close())
+        """Close the spare connection with the engine, and dispose of the engine if its queue is garbage-collected."""
+        connections = self._connections  # The engine must not refer to this object, or it would never be collected.
+        sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
+        finalizer = weakref.finalize(self, _dispose_dropped, engine)
+        finalizer.atexit = False
+        with suppress(IndexError):
+            while True:
+                _dropped_engines.pop().dispose()
 
     def has_room(self) -> bool:
         """Whether no connection is kept."""
@@ -41,13 +53,35 @@ class Spare:
 
     def close(self) -> None:
         """Disconnect. A pool that has been disposed of would leave the connection open."""
-        if self._connections:
-            notice_fork()  # A child must not close the connection of its parent.
-        while (connection := self.take()) is not None:
-            with connection, suppress(Exception):
-                connection.invalidate()
+        _disconnect(self._connections)
 
     def abandon(self) -> None:
         """In a forked child: leave the parent's connection alone."""
-        abandon(self._connections)
-        self._connections = []
+        _abandon_all(self._connections)
+
+
+def _disconnect(connections: list[sa.Connection]) -> None:
+    if connections:
+        notice_fork()  # A child must not close the connection of its parent.
+    with suppress(IndexError):
+        while True:
+            with connections.pop() as connection, suppress(Exception):
+                connection.invalidate()
+
+
+def _dispose_dropped(engine: sa.Engine) -> None:
+    if has_unnoticed_fork():
+        abandon(engine)
+    elif backend_of(engine).has_one_writer:
+        # Closing a file takes locks, and the collector may have interrupted the thread that holds them.
+        _dropped_engines.append(engine)
+    else:
+        engine.dispose()
+
+
+def _abandon_all(inherited: list[Any]) -> None:
+    abandon(inherited.copy())
+    inherited.clear()
+
+
+call_after_fork(lambda: _abandon_all(_dropped_engines))
