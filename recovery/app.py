@@ -158,6 +158,7 @@ class App:
         """Return the `Queue` that a `send` from here would use, to wait for a task or cancel it, for example.
 
         In a handler, that is the worker's, and in a test the test's, so call this where you need it. The App closes it.
+        Inside a function with `session=True`, its `send`, `send_all` and `emit` join that function's transaction.
         """
         return self.database.queue()
 

@@ -2,58 +2,52 @@
 
 from __future__ import annotations
 
-import asyncio
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from copy import copy
-from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import replace
+from functools import cache, partial, partialmethod
+from typing import Any, Final, TypeVar
 
 import sqlalchemy as sa
 
+from recovery import handlers
 from recovery.errors import Misconfigured
 from recovery.model.messages import Ack, Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
-from recovery.storage.backends import backend_of, is_in_memory
+from recovery.queue.methods import Methods
+from recovery.queue.places import check_test_bind, default_schemas
+from recovery.storage.backends import backend_of
 from recovery.storage.forks import notice_fork, reset_after_fork
+from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
-from recovery.storage.urls import read_url, without_secrets
+from recovery.storage.transactions import Transactions
+from recovery.storage.urls import read_url
+from recovery.task_session import WAY_OUT, TaskSession, open_sessions, task_session
 
-if TYPE_CHECKING:
-    from sqlalchemy.orm import Session
-
+R = TypeVar("R")
 SessionFactory = Callable[[], Any]
 """A sessionmaker, async_sessionmaker or scoped_session, or any other function that returns a new session."""
-_OF_THE_DATABASE: Final = ("table_prefix", "schema", "clock")
+_OF_THE_TABLES: Final = ("table_prefix", "schema")
+_OF_THE_DATABASE: Final = (*_OF_THE_TABLES, "clock")
 """The settings that a worker's queue or a test's queue keeps when an App sends through it."""
 NO_SENDER: Final = 'The message has no sender. Give the App a name: recovery.App(principal="shop")'
-MUST_AWAIT: Final = (
-    "In an async function with session=True, a send joins the function's session, and so has to be awaited: "
-    "await function.send_async(...)"
+WITHOUT_CONTEXT: Final = (
+    "A thread has sent a message while {name!r} was running. If that function started the thread, the message was "
+    "committed outside its session, and a retry would send it again. Send from the function itself, or run the thread "
+    f"with contextvars.copy_context().run. {WAY_OUT}"
 )
-
-
-@dataclass
-class TaskSession:
-    """The session of a running function with `session=True`. Its threads and asyncio tasks take turns to send in it."""
-
-    current: Callable[[], Session]
-    is_async: bool
-    is_open: bool = True
-    thread_lock: threading.RLock = field(default_factory=threading.RLock)
-    task_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-
+OTHER_SEARCH_PATH: Final = (
+    "The function {name!r} sends to an App whose connections have another search path, so the message is committed "
+    "outside its session, and a retry would send it again. Name that App's schema: App(schema=...)"
+)
 
 worker_queue: Final[ContextVar[tuple[Queue, AppDatabase] | None]] = ContextVar("recovery.worker_queue", default=None)
 """In a handler: the queue of its worker, and the database of the App that the worker serves."""
-task_session: Final[ContextVar[TaskSession | None]] = ContextVar("recovery.task_session", default=None)
 _test_queues: Final[list[Queue]] = []
 
 
@@ -84,6 +78,9 @@ class AppDatabase:
         self.settings, self._session = settings, session
         self._by_url: dict[object, Queue] = {}
         self._by_engine: weakref.WeakKeyDictionary[sa.Dialect, Queue] = weakref.WeakKeyDictionary()
+        self._schemas: weakref.WeakKeyDictionary[Transactions, dict[sa.URL, set[str | None]]]
+        self._schemas = weakref.WeakKeyDictionary()
+        """The results of `default_schemas`, by the App's queue and the worker's URL."""
         self.reset()
         reset_after_fork(self)
 
@@ -100,58 +97,106 @@ class AppDatabase:
         return type(None), ()
 
     def queue(self) -> Queue:
-        """Return the queue for a send from here. Closing it does nothing, because it is shared."""
+        """Return the queue of `App.get_queue`."""
+        queue = self._queue_here()
+        shared: Any = _copy_as(_shared_class(type(queue)), queue)
+        shared.app_database = self
+        return shared  # type: ignore[no-any-return]
+
+    def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
+        """Send in the transaction of `bind`, of the running function, or a new one. Await it if `bind` is async."""
+        queue = self._sending_queue()
+        if bind is not None:
+            return _checked_on(queue, bind).send(message)
+        if own_transaction:
+            return queue.send(message)
+        _, served = worker_queue.get() or (None, None)
+        return self.send_through(queue, lambda methods: methods.send(message), must_join=served is self)
+
+    async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack:
+        """Do what `send` does without a `bind`, and leave the event loop free meanwhile."""
+        queue = self._sending_queue()
+        session = None if own_transaction else self._session_to_join(queue)
+        send = partial(queue.send, message)
+        if session is not None:
+            send = partial(session.send, queue, lambda methods: methods.send(message), must_join=True)
+            if not session.is_async:
+                return send()
+            from sqlalchemy.util import greenlet_spawn
+
+            async with session.task_turn():
+                if session.is_open():
+                    return await greenlet_spawn(send)
+        return send() if _needs_this_thread(queue) else await call_in(self._threads, send)
+
+    def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
+        """Call a method that sends: in the running function's session if it can join that, and else on `queue`."""
+        session = self._session_to_join(queue)
+        return call(queue) if session is None else session.send(queue, call, must_join=must_join)
+
+    def borrowed_queue(self) -> Queue | None:
+        """Return the queue of the worker or the test that this App sends through here, with the App's settings."""
         notice_fork()
         other = self._worker_queue() or (_test_queues[-1] if _test_queues else self.served)
-        queue = copy(other or self._own_queue())
-        vars(queue)["close"] = lambda: None
-        if other not in (None, self.served) and not queue.runtime.is_service:
+        if other is None:
+            return None
+        queue = _plain_copy(other)
+        if other is not self.served and not queue.runtime.is_service:
             settings = {name: value for name, value in self.settings.items() if name not in _OF_THE_DATABASE}
             queue.settings = replace(queue.settings, **settings)
         return queue
 
-    def send(self, message: Message, bind: Any = None) -> Any:
-        """Send in the transaction of `bind`, of the running function, or a new one. Await it if `bind` is async."""
-        queue = self._sending_queue()
-        if bind is not None:
-            if _test_queues:
-                _check_test_bind(bind, queue)
-            return queue.on(bind).send(message)
-        if (joined := self._task_session()) is None:
-            return queue.send(message)
-        if joined.is_async and not _is_in_run_sync():
-            raise Misconfigured(MUST_AWAIT)
-        with joined.thread_lock:
-            return queue.on(joined.current()).send(message)
-
-    async def send_async(self, message: Message) -> Ack:
-        """Do what `send` does without a `bind`, and leave the event loop free meanwhile."""
-        joined = self._task_session()
-        if joined is not None and joined.is_async:
-            from sqlalchemy.util import greenlet_spawn
-
-            async with joined.task_lock:
-                ack: Ack = await greenlet_spawn(self.send, message)
-                return ack
-        queue = self._sending_queue()
-        if joined is not None or _needs_this_thread(queue):
-            return self.send(message)  # type: ignore[no-any-return]
-        return await call_in(self._threads, partial(queue.send, message))
+    def _queue_here(self) -> Queue:
+        queue = self.borrowed_queue() or self._own_queue()
+        of_worker, _ = worker_queue.get() or (None, None)
+        if of_worker is not None and not queue.runtime.is_service and queue.settings.principal is None:
+            queue = _plain_copy(queue)
+            queue.settings = replace(queue.settings, principal=of_worker.settings.principal)
+        return queue
 
     def _sending_queue(self) -> Queue:
-        queue = self.queue()
+        queue = self._queue_here()
         if not queue.runtime.is_service and queue.settings.principal is None:
             raise Misconfigured(NO_SENDER)
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """An App that names another database keeps it in the handlers of others."""
+        """In a handler, return the worker's queue, unless this App is configured differently from the worker's App."""
         queue, served = worker_queue.get() or (None, self)
-        return queue if self.url in (None, served.url) else None
+        if served is self:
+            return queue
+        source = self.url or self._session()
+        has_own_database = source is not None and source != (served.url or served._session())
+        has_own_tables = any(
+            self.settings.get(name) not in (None, served.settings.get(name)) for name in _OF_THE_TABLES
+        )
+        return None if has_own_database or has_own_tables else queue
 
-    def _task_session(self) -> TaskSession | None:
-        joined = task_session.get()
-        return joined if joined is not None and joined.is_open and self._worker_queue() is not None else None
+    def _session_to_join(self, queue: Queue) -> TaskSession | None:
+        """Return the session of the running function, if a send through `queue` belongs in it."""
+        if (session := task_session.get()) is not None:
+            return session if self._can_join(queue, session) else None
+        if open_sessions and handlers.current.get() is None and threading.current_thread() != threading.main_thread():
+            for session in open_sessions.copy():
+                if self._can_join(queue, session):
+                    warn_once(WITHOUT_CONTEXT.format(name=session.name))
+        return None
+
+    def _can_join(self, queue: Queue, session: TaskSession) -> bool:
+        """Whether the session's connection reaches the tables of `queue`."""
+        if queue.runtime.is_service:
+            return False
+        transactions = database_runtime(queue).transactions
+        if transactions is session.transactions:
+            return True
+        by_worker = self._schemas.setdefault(transactions, {})
+        worker_url = session.transactions.engine.url
+        if worker_url not in by_worker:
+            by_worker[worker_url] = default_schemas(transactions, session.transactions)
+        if len(by_worker[worker_url]) > 1 and queue.settings.tables.schema is None:
+            warn_once(OTHER_SEARCH_PATH.format(name=session.name))
+            return False
+        return bool(by_worker[worker_url])
 
     def _own_queue(self) -> Queue:
         """Flask-SQLAlchemy has an engine for each Flask application, so each engine gets a queue that ends with it."""
@@ -169,6 +214,56 @@ class AppDatabase:
                 weakref.finalize(owner, queues[key].close)
             queue: Queue = queues[key]
             return queue
+
+
+class _SharedQueue:
+    """What the queue of `App.get_queue` does differently. Each send decides anew where it goes, as `f.send` does."""
+
+    app_database: AppDatabase
+
+    def close(self) -> None:
+        """Do nothing: the App closes its queue."""
+
+    def on(self, connection: Any) -> Any:
+        return _checked_on(self._target(), connection)
+
+    def _send(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
+
+    def _target(self) -> Queue:
+        return self.app_database.borrowed_queue() or _plain_copy(self)
+
+    send = partialmethod(_send, "send")
+    send_all = partialmethod(_send, "send_all")
+    receive = partialmethod(_send, "receive")
+    receive_all = partialmethod(_send, "receive_all")
+    emit = partialmethod(_send, "emit")
+    continue_task = partialmethod(_send, "continue_task")
+
+
+@cache
+def _shared_class(base: type) -> type:
+    """The base is `Queue`, a user's subclass of it, or the class that calls a service."""
+    return type(base.__name__, (_SharedQueue, base), {})
+
+
+def _plain_copy(queue: object) -> Queue:
+    """A worker or a test may have been given the result of `get_queue`."""
+    return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
+
+
+def _copy_as(kind: type, queue: object) -> Queue:
+    copy: Queue = object.__new__(kind)
+    vars(copy).update(vars(queue))
+    return copy
+
+
+def _checked_on(queue: Queue, bind: Any) -> Any:
+    if _test_queues:
+        check_test_bind(bind, database_runtime(queue).transactions)
+    if (session := task_session.get()) is not None:
+        session.check_bind(bind)
+    return queue.on(bind)
 
 
 def engine_of(factory: SessionFactory) -> sa.Engine:
@@ -190,31 +285,7 @@ def url_of_engine(engine: sa.Engine) -> sa.URL:
     return backend_of(engine).url_of(engine)
 
 
-def is_same_place(engine: sa.Engine, other: sa.Engine) -> bool:
-    """Compare two engines without connecting, since one of them may lead to the real database in a test."""
-    places = {(url.get_backend_name(), url.host, url.port, url.database) for url in (engine.url, other.url)}
-    return engine.dialect is other.dialect or (len(places) == 1 and not is_in_memory(engine.url))
-
-
-def _check_test_bind(bind: Any, queue: Queue) -> None:
-    """In a test, refuse a transaction on any database but the test's."""
-    inner = bind.get_bind() if hasattr(bind, "get_bind") else getattr(bind, "sync_engine", bind)
-    transactions = database_runtime(queue).transactions
-    test_engine = (transactions.stand_in or transactions).engine
-    if isinstance(inner, sa.Engine | sa.Connection) and not is_same_place(inner.engine, test_engine):
-        raise Misconfigured(
-            f"on() was given a session on another database ({without_secrets(inner.engine.url)}) than the test's queue "
-            f"({without_secrets(test_engine.url)}). Bind your sessions to a test engine, and use "
-            "recovery.testing.redirect(app, test_engine)."
-        )
-
-
 def _needs_this_thread(queue: Queue) -> bool:
     """The connection of a plain `redirect` may refuse other threads."""
     stand_in = None if queue.runtime.is_service else database_runtime(queue).transactions.stand_in
     return stand_in is not None and not stand_in.engine.dialect.is_async
-
-
-def _is_in_run_sync() -> bool:
-    greenlet = sys.modules.get("greenlet")
-    return greenlet is not None and greenlet.getcurrent().parent is not None

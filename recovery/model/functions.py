@@ -71,10 +71,10 @@ class MessageOptions(TypedDict, total=False):
 class Sender(Protocol):
     """Sends the messages of an App's functions."""
 
-    def send(self, message: Message, bind: Any = None) -> Any:
+    def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
         """Return the `Ack` or, for an async `bind`, a coroutine for it."""
 
-    async def send_async(self, message: Message) -> Ack: ...
+    async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
 
 
 class UnknownArgumentError(Exception):
@@ -92,6 +92,7 @@ DROPPED_FIELD: Final = (
 WARNINGS_MAX: Final = 100
 """For each function. The names of unknown fields come from its senders."""
 MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first attempt."
+_USING_OPTIONS: Final = (*MessageOptions.__annotations__, "own_transaction")
 _QUEUE_REMEDY: Final = 'A task function has one queue: @app.task(queue="mail").'
 _ARGUMENTS_REMEDY: Final = "The function's arguments go to .send(...) or .message(...)."
 _OPTION_REMEDIES: Final = {
@@ -197,12 +198,14 @@ class TaskFunction(Generic[C, P, R]):
         """
         return self.using().on(connection)
 
-    def using(self, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
+    def using(self, *, own_transaction: bool | None = None, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
         """Set options of `Queue.send` for a message: `export.using(delay=60, key="7").send(user_id=7)`.
 
-        Raises InvalidEnvelope for an unknown option.
+        With `own_transaction=True`, a `send` inside a function with `session=True` is committed at once, and stays even
+        if that attempt fails. Raises InvalidEnvelope for an unknown option.
         """
-        return MessageMaker(self._payload, self.queue, self._defaults, self._sender).using(**options)
+        maker: MessageMaker[P] = MessageMaker(self._payload, self.queue, self._defaults, self._sender)
+        return maker.using(own_transaction=own_transaction, **options)
 
     if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
 
@@ -350,19 +353,30 @@ class MessageMaker(Generic[P]):
     _queue: str
     _options: Mapping[str, Any]
     _sender: Sender | None = field(default=None, repr=False, compare=False)
+    _own_transaction: bool = field(default=False, repr=False)
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """See `TaskFunction.message`."""
-        return Message(self._queue, self._payload(args, kwargs), **self._options)
+        if self._own_transaction:
+            raise InvalidEnvelope(
+                "own_transaction=True works only with send() and send_async(), and without on(). Leave it out here.",
+                field="own_transaction",
+            )
+        return self._message(args, kwargs)
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
         """See `TaskFunction.send`."""
-        ack: Ack = _checked_sender(self._sender).send(self.message(*args, **kwargs))
+        sender = _checked_sender(self._sender)
+        ack: Ack = sender.send(self._message(args, kwargs), own_transaction=self._own_transaction)
         return ack
 
     async def send_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
         """See `TaskFunction.send_async`."""
-        return await _checked_sender(self._sender).send_async(self.message(*args, **kwargs))
+        sender = _checked_sender(self._sender)
+        return await sender.send_async(self._message(args, kwargs), own_transaction=self._own_transaction)
+
+    def _message(self, args: Sequence[Any], kwargs: dict[str, Any]) -> Message:
+        return Message(self._queue, self._payload(args, kwargs), **self._options)
 
     @overload
     def on(self, connection: Bind) -> JoinedFunction[P, Ack]: ...
@@ -374,10 +388,13 @@ class MessageMaker(Generic[P]):
             raise Misconfigured("on() takes a SQLAlchemy Session or Connection, not None.")
         return JoinedFunction(self, partial(_checked_sender(self._sender).send, bind=connection))
 
-    def using(self, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
+    def using(self, *, own_transaction: bool | None = None, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
         """See `TaskFunction.using`."""
         _check_options(options)
-        return replace(self, _options={**self._options, **replacing_alternatives(options)})
+        is_own = self._own_transaction if own_transaction is None else own_transaction
+        if type(is_own) is not bool:
+            raise InvalidEnvelope("own_transaction must be True or False.", field="own_transaction")
+        return replace(self, _options={**self._options, **replacing_alternatives(options)}, _own_transaction=is_own)
 
 
 @dataclass(frozen=True)
@@ -434,7 +451,7 @@ def _check_options(options: Mapping[str, object]) -> None:
     """Catch the habits of other libraries at the line that has them. `send` checks the values."""
     for name, value in options.items():
         if name not in MessageOptions.__annotations__:
-            remedy = _OPTION_REMEDIES.get(name) or f"Its options are {', '.join(MessageOptions.__annotations__)}."
+            remedy = _OPTION_REMEDIES.get(name) or f"Its options are {', '.join(_USING_OPTIONS)}."
             raise InvalidEnvelope(f"using() has no option {name}. {remedy}", field=name)
         if name in DURATION_OF and isinstance(value, timedelta):
             checked_time(value, name)

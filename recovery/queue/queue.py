@@ -31,6 +31,7 @@ from recovery.queue import delivery
 from recovery.queue.async_methods import AsyncMethods
 from recovery.queue.joining import AsyncBind, AsyncJoined, CallerCheck, is_async, joined
 from recovery.queue.methods import Methods
+from recovery.queue.places import check_test_bind
 from recovery.queue.runtime import NOT_OFFERED, DatabaseRuntime, Runtime
 from recovery.queue.waking import Alarm, Watches
 from recovery.repositories import ClaimRepository, ReplyRepository, Unit
@@ -101,6 +102,8 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         async def opened() -> Queue:
             return self
 
+        if self._transactions.stand_in is not None:
+            check_test_bind(connection, self._transactions)
         if is_async(connection):
             return AsyncJoined(connection, opened)
         return joined(connection, self.settings, self._check_caller)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
 
@@ -21,15 +22,10 @@ R = TypeVar("R")
 Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
 
 
-_written_in: Final[WeakSet[Any]] = WeakSet()
-"""The transactions of sessions in which the queue has written."""
+after_write: Final[ContextVar[Callable[[Session], None] | None]] = ContextVar("recovery.after_write", default=None)
+"""Called with each session in which the queue has written. A worker sets it for its handlers."""
 finishing: Final[WeakKeyDictionary[sa.Connection, str]] = WeakKeyDictionary()
 """For the connection of a function with `session=True`: the id of the task that its transaction will finish."""
-
-
-def has_uncommitted_writes(session: Session) -> bool:
-    """Whether the queue has written in the transaction that a session has open."""
-    return (transaction := session.get_transaction()) is not None and transaction in _written_in
 
 
 def is_session(bind: object) -> bool:
@@ -93,8 +89,10 @@ class SessionSavepoints(Savepoints):
     def write(self, work: Work[R], **options: Any) -> R:
         def announced(connection: sa.Connection) -> R:
             _announce_write(self._session, self.settings.tables.tasks)
-            _written_in.add(self._session.get_transaction())
-            return work(connection)
+            answer = work(connection)
+            if (report := after_write.get()) is not None:
+                report(self._session)
+            return answer
 
         return super().write(announced, **options)
 

@@ -1,9 +1,12 @@
-"""Whatever a function does with its session, its rows and its task's state agree (clause 4.26)."""
+"""Whatever a function does with its session, its rows, its messages and its task's state agree (clause 4.26)."""
 
 import asyncio
 import contextlib
+import contextvars
+import os
 import random
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import sqlalchemy as sa
@@ -11,13 +14,16 @@ from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
-from sqlalchemy.util import await_only
+from sqlalchemy.util import await_only, greenlet_spawn
 
-from recovery import App
+from recovery import App, Misconfigured
+from recovery.storage.log import warn_once
 from recovery.testing import run_claimable, sent
 from tests.plugins.seeds import new_seeds
 
 HARMLESS = ("add", "add", "insert", "flush", "read", "send", "nested", "nested_undone", "rollback")
+SENDS = ("plain_send", "get_queue", "second_app", "listener", "gather")
+ELSEWHERE = ("fork", "bare_thread", "inner_add", "inner_insert", "detached")
 CLOSING = ("close", "close", "remove", "remove", "with")
 HARMFUL = (
     "commit",
@@ -47,7 +53,10 @@ class Program:
 
     def __init__(self, name, chance):
         self.name, self.expected, self.closed_changes = name, set(), False
-        self.steps = chance.choices([*HARMLESS * 3, *CLOSING * 2, *HARMFUL], k=chance.randint(1, 6))
+        self.warned_of = set()
+        self.steps = chance.choices(
+            [*HARMLESS * 3, *SENDS * 2, *ELSEWHERE, *CLOSING * 2, *HARMFUL], k=chance.randint(1, 6)
+        )
         self.swallows, self.uses_registry = chance.random() < 0.5, chance.random() < 0.7
 
     def run(self, session, world):
@@ -55,6 +64,8 @@ class Program:
             if self.uses_registry and hasattr(world.factory, "registry"):
                 session = getattr(world.factory(), "sync_session", world.factory())
             with contextlib.suppress(*[Exception] * self.swallows):
+                if step in SENDS and "remove" in self.steps:  # A send joins the session that the function has used.
+                    session.connection()
                 getattr(self, f"do_{step}")(session, world, f"{self.name}/{number}")
 
     def do_add(self, session, world, name, parent=None):
@@ -73,6 +84,64 @@ class Program:
 
     def do_send(self, session, world, name):
         world.mail.using(message_id=name).on(session).send()
+        self.expected.add(name)
+
+    def do_plain_send(self, session, world, name):
+        world.mail.using(message_id=name).send()
+        self.expected.add(name)
+
+    def do_get_queue(self, session, world, name):
+        world.app.get_queue().send("mail", {}, message_id=name)
+        self.expected.add(name)
+
+    def do_second_app(self, session, world, name):
+        world.other_mail.using(message_id=name).send()
+        self.expected.add(name)
+
+    def do_listener(self, session, world, name):
+        sa.event.listen(session, "after_flush", lambda *_: self.do_plain_send(session, world, f"{name}+"), once=True)
+        self.do_add(session, world, name)
+
+    def do_gather(self, session, world, name):
+        """Two asyncio tasks send at once, or two threads with the attempt's context."""
+        names = [f"{name}a", f"{name}b"]
+        mails = [world.mail.using(message_id=each) for each in names]
+        if world.kind.startswith("async"):
+            await_only(asyncio.gather(*(mail.send_async() for mail in mails)))
+        else:
+            with ThreadPoolExecutor(2) as pool:
+                for future in [pool.submit(contextvars.copy_context().run, mail.send) for mail in mails]:
+                    future.result()
+        self.expected.update(names)
+
+    def do_fork(self, session, world, name):
+        if (child := os.fork()) == 0:
+            try:
+                world.mail.using(message_id=name).send()
+            except Misconfigured:
+                os._exit(1)
+            finally:
+                os._exit(0)
+        if os.waitpid(child, 0)[1] == 0:
+            self.expected.add(name)
+
+    def do_bare_thread(self, session, world, name):
+        if world.engine.dialect.name == "postgresql":  # On SQLite, it might wait for this very function.
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(world.other_mail.using(message_id=name).send).result()
+            self.warned_of.add(name)
+
+    def do_inner_add(self, session, world, name):
+        world.in_inner_scope(lambda inner: self.do_add(inner, world, name))
+
+    def do_inner_insert(self, session, world, name):
+        if world.engine.dialect.name == "postgresql":  # As above.
+            world.in_inner_scope(lambda inner: self.do_insert(inner, world, name))
+
+    def do_detached(self, session, world, name):
+        row = session.get_one(Row, "taken")
+        session.close()
+        row.name = name
         self.expected.add(name)
 
     def do_nested(self, session, world, name):
@@ -132,7 +201,7 @@ class Program:
         """Closing is harmless while nothing is added or written."""
         has_changes = False
         for step in self.steps:
-            if step in HARMFUL or (step in CLOSING and has_changes):
+            if step in (*HARMFUL, *ELSEWHERE) or (step in CLOSING and has_changes):
                 return False
             has_changes = step != "rollback" and (has_changes or step not in ("flush", "read", *CLOSING))
         return True
@@ -141,6 +210,7 @@ class Program:
 class World:
     def __init__(self, kind, url, slots, stack):
         url = url.replace("postgresql://", "postgresql+psycopg://")
+        self.kind = kind
         self.engine = used = sa.create_engine(url)
         stack.callback(self.engine.dispose)
         self.factory = scoped_session(sessionmaker(used)) if kind == "scoped" else sessionmaker(used)
@@ -148,6 +218,7 @@ class World:
             db, site = SQLAlchemy(), Flask(__name__)
             site.config["SQLALCHEMY_DATABASE_URI"] = url
             db.init_app(site)
+            self.site = site
             stack.enter_context(site.app_context())
             self.factory, used = db.session, db.engine
             stack.callback(used.dispose)
@@ -162,6 +233,7 @@ class World:
         self.app.queue("default", slots=slots, pause_after=0)
         self.app.on_stop(lambda: self.in_use.append(used.pool.checkedout()))
         self.mail = App().task(lambda: None, name="mail", queue="mail")
+        self.other_mail = App(url=url, principal="post").task(lambda: None, name="mail", queue="mail")
 
         async def coroutine(session, name: str):
             await session.run_sync(self.programs[name].run, self)
@@ -173,12 +245,24 @@ class World:
         if kind.startswith("async"):
             self.app.on_stop(engine.dispose)
 
+    def in_inner_scope(self, change):
+        if self.kind == "flask":
+            with self.site.app_context():
+                change(self.factory())
+        elif self.kind == "async_scoped":
+            await_only(asyncio.create_task(greenlet_spawn(lambda: change(self.factory().sync_session))))
+        elif self.kind == "scoped":
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(contextvars.copy_context().run, lambda: change(self.factory())).result()
+
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "count"), [(0, 40), *new_seeds(1, 400)])
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize(("seed", "count"), [(0, 60), *new_seeds(1, 400)])
 @pytest.mark.parametrize("slots", [1, 3])
 @pytest.mark.parametrize("kind", KINDS)
-def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slots, seed, count):
+def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slots, seed, count, caplog):
+    warn_once.cache_clear()
     queue, chance = open_queue(principal="shop", busy_seconds=60), random.Random(f"{seed} {kind} {slots}")
     with contextlib.ExitStack() as stack:
         world = World(kind, database_url, slots, stack)
@@ -198,7 +282,8 @@ def test_4_26_rows_and_states_agree(open_queue, database_url, backend, kind, slo
         program = world.programs[task.message_id]
         story = (program.steps, program.swallows, program.uses_registry, task.reason)
         assert task.state in ("done", "failed"), story
-        assert stored[program.name] == (program.expected if task.state == "done" else set()), story
+        assert stored[program.name] == program.warned_of | (program.expected if task.state == "done" else set()), story
+        assert not program.warned_of or "outside its session" in caplog.text, story
         if program.must_succeed() and (slots == 1 or backend == "postgresql"):  # SQLite's writers can get Busy.
             assert task.state == "done", story
     assert world.in_use == [0]

@@ -10,12 +10,11 @@ from contextvars import ContextVar
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sa
 
 from recovery import handlers
-from recovery.storage.sessions import has_uncommitted_writes
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
 
@@ -28,10 +27,12 @@ LEFT_OPEN: Final = (
     "scoped_session has remove()), or let the worker do that: @app.task(session=True)."
 )
 NOT_SENT: Final = (
-    "Warning: Task %s: its handler used queue.on(session), but did not commit afterwards. The messages that it sent "
-    "in that transaction are not stored. Commit before the handler returns."
+    "Warning: Task %s: its handler used on(session), but did not commit afterwards. The messages that it sent "
+    "in that transaction are not stored. Commit after the send, before the session is closed."
 )
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
+_senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
+"""The attempt that has sent in each transaction. Any thread may commit it."""
 
 
 def watch_sessions() -> None:
@@ -39,6 +40,8 @@ def watch_sessions() -> None:
     session_class = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
     if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
+        sa.event.listen(session_class, "after_commit", _on_commit)
+        sa.event.listen(session_class, "after_soft_rollback", _on_rollback)
 
 
 def _on_begin(session: Session, transaction: SessionTransaction) -> None:
@@ -65,17 +68,33 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
             yield (proxy_of(session) or session).close
 
 
-def expect_commits(attempt: Attempt) -> None:
-    """Call this when the handler has returned. A context of `around` may still commit what it has sent."""
-    for session in filter(has_uncommitted_writes, attempt.sessions or ()):
-        attempt.uncommitted = uncommitted = attempt.uncommitted or []
-        uncommitted.append(session.get_transaction())
-        sa.event.listen(session, "after_commit", partial(_on_commit, uncommitted, uncommitted[-1]), once=True)
+def expect_commit(session: Session) -> None:
+    """Record that the running handler has sent in a session's transaction."""
+    attempt = handlers.current.get()
+    transaction = session.get_transaction()
+    # A session that is bound to a connection need not commit: the connection may do that.
+    if not isinstance(attempt, Attempt) or transaction is None or isinstance(session.bind, sa.Connection):
+        return
+    watch_sessions()  # The handler may have been the first to import the ORM.
+    attempt.uncommitted = attempt.uncommitted or set()
+    attempt.uncommitted.add(ref(transaction))
+    _senders[transaction] = ref(attempt)
 
 
-def _on_commit(uncommitted: list[Any], transaction: object, session: Session) -> None:
-    if session.get_transaction() is transaction:
-        uncommitted.remove(transaction)
+def _on_commit(session: Session) -> None:
+    if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
+        _stop_expecting(transaction, is_committed=True)
+
+
+def _on_rollback(_session: Session, transaction: SessionTransaction) -> None:
+    _stop_expecting(transaction, is_committed=False)
+
+
+def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
+    """A handler that rolls back knows that its messages are gone."""
+    attempt = sender() if (sender := _senders.pop(transaction, None)) else None
+    if attempt is not None and attempt.uncommitted and (is_committed or not attempt.has_returned):
+        attempt.uncommitted.discard(ref(transaction))
 
 
 @cache
@@ -125,7 +144,9 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 def check_left_open(attempt: Attempt) -> None:
     """Warn once for each handler. Roll back what a plain one has begun, if it did not return."""
     callee = attempt.callee
-    if attempt.uncommitted and not attempt.has_own_finish:  # The completer warns of a finish.
+    has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)
+    has_lost_finish = attempt.has_own_finish and callee.new_session is None  # The completer warns of that.
+    if attempt.uncommitted and has_succeeded and not has_lost_finish:
         logger.warning(NOT_SENT, attempt.claim.task_id[:12])
     for session in [session for session in attempt.sessions or () if session.in_transaction()]:
         if not callee.has_left_transaction:

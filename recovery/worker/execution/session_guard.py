@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -14,6 +16,7 @@ import sqlalchemy as sa
 from recovery import handlers
 from recovery.storage.backends import backend_of
 from recovery.storage.sessions import finishing
+from recovery.worker.execution.detached_objects import DetachedObjects
 
 if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
@@ -34,6 +37,14 @@ TWO_SESSIONS: Final = (
     "a function with session=True called remove(), and then made changes in both the old session and the new one. "
     "Leave out remove(): the worker commits and closes the session"
 )
+DETACHED: Final = (
+    "a function with session=True changed an object ({name}) after its session was closed, so the change would not be "
+    "stored. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object again"
+)
+INNER_SCOPE: Final = (
+    "a function with session=True made changes in another scope of its scoped_session, such as a nested Flask context "
+    "or an asyncio task, and nothing committed them. Make them in the session that the function receives"
+)
 _COMMENTS: Final = r"(?:\s|--[^\n]*|/\*.*?\*/)*+"
 _CHANGE: Final = "(?:INSERT|UPDATE|DELETE|MERGE|REPLACE)"
 _WRITES: Final = re.compile(rf"(?is){_COMMENTS}(?:{_CHANGE}|CREATE|ALTER|DROP|TRUNCATE|WITH\b.*[()]\s*{_CHANGE}\s)")
@@ -43,7 +54,8 @@ _COMMITS: Final = re.compile(rf"(?is){_COMMENTS}(?:COMMIT|END)\b")
 class SessionGuard:
     """Watches the session of one attempt while its function runs. For an AsyncSession, this is the one that it wraps.
 
-    After `remove()`, a scoped_session makes a new session. The guard watches that one too.
+    After `remove()`, a scoped_session makes a new session. The guard watches that one too. It also makes one for each
+    inner scope, such as a nested Flask context. The function may commit those, but not drop their changes.
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
@@ -51,29 +63,55 @@ class SessionGuard:
         self._registry: Any = getattr(factory, "registry", None)
         self._scope = self._current_scope()
         self._first = session
-        self._watched: list[_WatchedSession] = []
+        self._watched: list[_OwnSession] = []
+        self._inner: dict[Session, _InnerSession] = {}
+        self._detached = DetachedObjects()
+        self._stack = ExitStack()
+        self._is_watching = False
 
     def __enter__(self) -> None:
-        self._stack = ExitStack()
+        self._is_watching = True
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Raise Failed if the rule was broken. After an exception, only a commit counts: nothing is stored anyway."""
-        with self._stack:
-            if any(watched.has_tried_commit for watched in self._watched) and isinstance(error, Exception | None):
-                _refuse(OWN_COMMIT)  # Whatever the function has made of that error, another attempt would do the same.
-            if error is None:
-                for watched in self._watched:
-                    watched.check()
+        """Raise Failed if the function tried to commit. Whatever it made of that error, a retry would do the same."""
+        self._stop()
+        if isinstance(error, Exception):
+            self._check_commits()
+
+    def flush_and_stop(self) -> Session:
+        """Flush the function's changes, and return the session to commit. Raises Failed if the rule was broken."""
+        self._check()
+        session = self.session()
+        session.flush()
+        self._check()  # The application's listeners have run.
+        self._stop()
+        return session
 
     def notice(self, session: Session) -> None:
-        """Watch a session that begins a transaction, if it has replaced the function's own."""
-        if self._registry is None or any(session is watched.session for watched in self._watched):
+        """Watch a session that begins a transaction, if it comes from the function's scoped_session."""
+        if self._registry is None or not self._is_watching or session in self._inner or session in self.sessions():
             return
-        if self._current_scope() == self._scope and self._registry.has():
-            current = self._registry()
-            if session is getattr(current, "sync_session", current):
-                self._watch(session)
+        if not self._registry.has():
+            return
+        current = self._registry()
+        if session is not getattr(current, "sync_session", current):
+            return
+        scope = self._current_scope()
+        if scope == self._scope:
+            self._watch(session)
+        else:
+            self._inner[session] = _InnerSession(session, scope, self._detached, self._stack)
+
+    def blocks_other_writers(self) -> bool:
+        """Whether the function holds SQLite's write lock."""
+        return backend_of(self._engine).has_one_writer and any(
+            watched.has_sent_write() and watched.session.is_active for watched in self._watched
+        )
+
+    def unfinished_inner_sessions(self) -> list[Session]:
+        """Return the sessions of inner scopes that have ended with changes that were not committed."""
+        return [session for session, inner in self._inner.copy().items() if inner.is_unfinished()]
 
     def sessions(self) -> list[Session]:
         """Return all sessions that the function has had."""
@@ -88,30 +126,119 @@ class SessionGuard:
             _refuse(TWO_SESSIONS)
         return changed[0] if changed else self._watched[-1].session
 
+    def _check(self) -> None:
+        self._check_commits()
+        for watched in self._watched:
+            watched.check()
+        if self.unfinished_inner_sessions():
+            _refuse(INNER_SCOPE)
+        if (name := self._detached.changed_class()) is not None:
+            _refuse(DETACHED.format(name=name))
+
+    def _check_commits(self) -> None:
+        if any(watched.has_tried_commit for watched in self._watched):
+            _refuse(OWN_COMMIT)
+
+    def _stop(self) -> None:
+        self._is_watching = False
+        self._stack.close()
+
     def _watch(self, session: Session) -> None:
-        self._watched.append(_WatchedSession(session, self._engine, self._task_id, self._stack))
+        self._watched.append(_OwnSession(session, self._engine, self._task_id, self._detached, self._stack))
 
     def _current_scope(self) -> object:
-        """A function may open another scope, such as a Flask context, for a session that it commits by itself."""
         return getattr(self._registry, "scopefunc", threading.get_ident)()
 
 
 class _WatchedSession:
-    """One session, and what its open transaction has done. Closing `stack` leaves the session as it was."""
+    """One session, and whether it has changes. Closing `stack` leaves the session as it was."""
 
-    def __init__(self, session: Session, engine: sa.Engine, task_id: str, stack: ExitStack) -> None:
-        self.session, self._engine, self._task_id, self._stack = session, engine, task_id, stack
-        self.has_tried_commit = self._has_lost_changes = self._has_ended = self._saw_write = False
+    def __init__(self, session: Session, detached: DetachedObjects, stack: ExitStack) -> None:
+        self.session = session
+        self._detached = detached
+        self._stack = stack
+        self._saw_write = False
+        self._has_lost_changes = False
+        # No event tells these calls apart, or comes before `close` has forgotten the objects that are not flushed.
+        self._wrap(close=self._close, reset=self._close, invalidate=self._close, merge=self._merge)
+
+    def has_changes(self) -> bool:
+        """Whether anything was added, changed or written."""
+        session = self.session
+        return bool(self._saw_write or session.new or session.deleted or any(map(session.is_modified, session.dirty)))
+
+    def _wrap(self, **wrappers: Callable[..., Any]) -> None:
+        for name, wrapper in wrappers.items():
+            setattr(self.session, name, partial(wrapper, getattr(self.session, name)))
+            self._stack.callback(vars(self.session).pop, name, None)
+
+    def _listen(self, target: object, **listeners: Callable[..., None]) -> None:
+        for event, listener in listeners.items():
+            sa.event.listen(target, event, listener)
+            self._stack.callback(sa.event.remove, target, event, listener)
+
+    def _close(self, close: Callable[[], None]) -> None:
+        self._detached.add(self.session.identity_map.values())
+        close()
+
+    def _merge(self, merge: Callable[..., Any], instance: object, **options: Any) -> Any:
+        merged = merge(instance, **options)
+        self._detached.forget_merged(instance)
+        return merged
+
+
+class _InnerSession(_WatchedSession):
+    """The session of an inner scope."""
+
+    def __init__(self, session: Session, scope: object, detached: DetachedObjects, stack: ExitStack) -> None:
+        super().__init__(session, detached, stack)
+        self._scope = scope
+        self._outer_error = sys.exception()
+        self._listen(session, after_begin=self._after_begin, after_transaction_end=self._after_end)
+
+    def is_unfinished(self) -> bool:
+        """Whether its scope has ended, and its changes were neither committed nor rolled back."""
+        is_running = isinstance(self._scope, asyncio.Task) and not self._scope.done()
+        return self._has_lost_changes or (not is_running and self.has_changes())
+
+    def has_changes(self) -> bool:
+        return self.session.is_active and super().has_changes()  # A flush that fails has rolled back, and raised.
+
+    def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
+        if transaction.parent is None:
+            self._listen(connection, after_cursor_execute=partial(self._after_statement))  # A new listener each time.
+
+    def _after_statement(self, _connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
+        self._saw_write |= self.session.in_transaction() and bool(_WRITES.match(statement))
+
+    def _after_end(self, _session: Session, transaction: SessionTransaction) -> None:
+        if transaction.parent is None:
+            self._saw_write = False
+
+    def _close(self, close: Callable[[], None]) -> None:
+        is_raising = sys.exception() not in (None, self._outer_error)  # Then the function knows of the loss.
+        self._has_lost_changes |= self.has_changes() and not is_raising
+        super()._close(close)
+
+
+class _OwnSession(_WatchedSession):
+    """A session that the worker is to commit, and what its open transaction has done."""
+
+    def __init__(
+        self, session: Session, engine: sa.Engine, task_id: str, detached: DetachedObjects, stack: ExitStack
+    ) -> None:
+        super().__init__(session, detached, stack)
+        self._engine = engine
+        self._task_id = task_id
+        self.has_tried_commit = self._has_ended = False
         self._connection: sa.Connection | None = None
         self._listened_to: set[sa.Connection] = set()
         self._has_written: Callable[[], bool] = bool
         self._listen(session, after_begin=self._after_begin, before_commit=self._before_commit)
         self._listen(session, after_transaction_end=self._after_end)
-        # No event tells these calls apart, or comes before `close` has forgotten the objects that are not flushed.
-        wrappers = {"rollback": self._roll_back} | dict.fromkeys(("close", "reset", "invalidate"), self._close)
-        for name, wrapper in wrappers.items():
-            setattr(session, name, partial(wrapper, getattr(session, name)))
-            stack.callback(delattr, session, name)
+        self._wrap(rollback=self._roll_back)
+        # If a test has bound it to a connection in a transaction, a failed attempt must undo only its own changes.
+        session.join_transaction_mode = "create_savepoint"
         if session.in_transaction():  # A context of `around` has used it.
             self._watch_connection(session.connection())
 
@@ -122,19 +249,15 @@ class _WatchedSession:
             _refuse(CLOSED if self._has_lost_changes else ENDED)
 
     def has_changes(self) -> bool:
-        """Whether anything was added, changed or written. The database knows of writes that no statement shows."""
-        session = self.session
-        if self._saw_write or session.new or session.deleted or any(map(session.is_modified, session.dirty)):
-            return True
-        return self._is_connected() and self._has_written()
+        """The database also knows of writes that no statement shows."""
+        return super().has_changes() or (self._is_connected() and self._has_written())
+
+    def has_sent_write(self) -> bool:
+        """Whether its open transaction has written to the queue's database. Any thread may ask."""
+        return self._saw_write and self._wrote_on is self._connection and self._is_connected()
 
     def _is_connected(self) -> bool:
         return self._connection is not None and not (self._connection.closed or self._connection.invalidated)
-
-    def _listen(self, target: object, **listeners: Callable[..., None]) -> None:
-        for event, listener in listeners.items():
-            sa.event.listen(target, event, listener)
-            self._stack.callback(sa.event.remove, target, event, listener)
 
     def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
         if transaction.parent is None:
@@ -165,7 +288,7 @@ class _WatchedSession:
 
     def _notice_driver(self) -> None:
         """Notice an end that SQLAlchemy has not seen: by the driver's own connection, by SQL text, or by SQLite."""
-        if self._saw_write and self._wrote_on is self._connection and self._is_connected():
+        if self.has_sent_write():
             self._has_ended |= not backend_of(self._wrote_on).has_transaction(self._wrote_on)
 
     def _before_commit(self, session: Session) -> None:
@@ -190,11 +313,12 @@ class _WatchedSession:
 
     def _roll_back(self, rollback: Callable[[], None]) -> None:
         rollback()
+        self._detached.forget_changed()
         self._has_ended = False
 
     def _close(self, close: Callable[[], None]) -> None:
         self._has_lost_changes |= self._has_ended or self.has_changes()
-        close()
+        super()._close(close)
         self._has_ended = False
 
 

@@ -8,7 +8,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -18,17 +18,18 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.app import Around, FunctionRoutes, Route, SessionFactory, checked_session_factory
-from recovery.app_database import TaskSession, is_same_place, task_session
 from recovery.errors import Fenced, InvalidEnvelope, Misconfigured, PayloadCollision
 from recovery.model import states
 from recovery.model.messages import Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
 from recovery.queue.methods import resume_to_finish
+from recovery.queue.places import is_same_place
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends import backend_of
 from recovery.storage.urls import without_secrets
-from recovery.worker.execution.attempt import Attempt, Ending, Interruption
+from recovery.task_session import TaskSession
+from recovery.worker.execution.attempt import Attempt, Ending
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.session_guard import SessionGuard, roll_back_driver
 
@@ -96,28 +97,39 @@ class Sessions:
             return self._call_async(attempt, new_session, function)
         session = _checked_kind(new_session(), attempt.callee)
         with self._reserved(session, attempt):
+            turn: AbstractContextManager[Any] = nullcontext()
             try:
                 guard = self._prepared(session, attempt)
-                with _joined_by_sends(guard, is_async=False), guard:
+                joined = TaskSession(attempt.callee.name, self._queue, guard, is_async=False)
+                turn = joined.thread_turn
+                with joined.joined_by_sends(), guard:
                     result = function(session)
-                self._commit(guard.session(), attempt, result)
+                    with turn:
+                        self._commit(guard, joined, attempt, result)
             finally:
-                _close(session, attempt)
+                attempt.is_running = False
+                with turn:  # Another thread may be in the middle of a send.
+                    _close(session, attempt)
                 getattr(new_session, "remove", nullcontext)()  # A scoped_session must also forget it.
         return result
 
     async def _call_async(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
         session = _checked_kind(new_session(), attempt.callee)
         with self._reserved(session.sync_session, attempt):
+            turn: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
             try:
                 guard = await session.run_sync(self._prepared, attempt)
-                with _joined_by_sends(guard, is_async=True), guard:
+                joined = TaskSession(attempt.callee.name, self._queue, guard, is_async=True)
+                turn = joined.task_turn
+                with joined.joined_by_sends(), guard:
                     result = function(session)
                     result = await result if inspect.isawaitable(result) else result
-                await session.run_sync(lambda _: self._commit(guard.session(), attempt, result))
+                    async with turn():
+                        await session.run_sync(lambda _: self._commit(guard, joined, attempt, result))
             finally:
                 attempt.is_running = False
-                await session.run_sync(_close, attempt)
+                async with turn():  # Another asyncio task may be in the middle of a send.
+                    await session.run_sync(_close, attempt)
                 if hasattr(new_session, "remove"):
                     await new_session.remove()
         return result
@@ -168,9 +180,9 @@ class Sessions:
                 )
             self._queue.on(connection)  # This refuses AUTOCOMMIT, and other isolation levels.
 
-    def _commit(self, session: Session, attempt: Attempt, result: Any) -> None:
+    def _commit(self, guard: SessionGuard, joined: TaskSession, attempt: Attempt, result: Any) -> None:
         """Finish the task in the session, and commit. If the attempt was interrupted or is lost, do neither."""
-        session.flush()  # The result may have new rows, which get their ids here.
+        session = guard.flush_and_stop()  # The result may have new rows, which get their ids here.
         attempt.is_running = False
         attempt.notice_timeout()
         if attempt.was_interrupted:
@@ -183,13 +195,14 @@ class Sessions:
             then = result.then if isinstance(result, handlers.Finish) else ()
             self._finish(session, attempt, json.loads(ending.update.result), then)
         except Fenced as error:
-            attempt.interruption, attempt.was_interrupted = Interruption("lost", error.reason), True
+            attempt.needs_renewal = False
+            attempt.lost_reason = error.reason
             return
         except (InvalidEnvelope, PayloadCollision) as refusal:
             raise handlers.Failed(str(refusal), retryable=False) from refusal
         attempt.has_sent_commit, connection = True, session.connection()
         try:
-            session.commit()
+            joined.commit(session)
         finally:
             if not (connection.closed or connection.in_transaction() or session.get_transaction() is None):
                 roll_back_driver(connection)
@@ -206,19 +219,10 @@ class Sessions:
             methods.finish(resume_to_finish(methods, claim), result, then)
 
 
-@contextmanager
-def _joined_by_sends(guard: SessionGuard, *, is_async: bool) -> Iterator[None]:
-    joined = TaskSession(guard.session, is_async)
-    task_session.set(joined)
-    try:
-        yield
-    finally:
-        joined.is_open = False  # Hooks and background tasks have copies of the variable.
-
-
 def _close(session: Session, attempt: Attempt) -> None:
-    guard, attempt.session_guard, attempt.is_running = attempt.session_guard, None, False
-    for each in [session] if guard is None else guard.sessions():
+    guard = attempt.session_guard
+    attempt.session_guard = None
+    for each in [session] if guard is None else [*guard.sessions(), *guard.unfinished_inner_sessions()]:
         try:
             each.close()
         except sa.exc.DBAPIError:  # Its connection was lost, and so has nothing to roll back.

@@ -1,0 +1,163 @@
+"""How a send joins the transaction of a running function with `session=True`, or why it cannot (clause 4.33)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+
+from recovery.errors import Misconfigured
+from recovery.queue import Queue, database_runtime
+from recovery.queue.methods import Methods, before_own_send
+from recovery.queue.places import engine_in_use, is_same_place
+from recovery.storage.log import warn_once
+from recovery.storage.sessions import session_of
+from recovery.storage.transactions import Transactions
+
+if TYPE_CHECKING:
+    from sqlalchemy.orm import Session, SessionTransaction
+
+R = TypeVar("R")
+WAY_OUT: Final = "To store it whether or not the attempt succeeds, write function.using(own_transaction=True)."
+MUST_AWAIT: Final = (
+    "In an async function with session=True, a send joins the function's session, and so has to be awaited: "
+    "await function.send_async(...)"
+)
+NOT_AWAITED: Final = (
+    "The async function {name!r} has sent a message without await, so the message was committed outside its session, "
+    "and a retry would send it again. Write await function.send_async(...), or await queue.on(session).send(...)."
+)
+IN_A_FORK: Final = (
+    "A forked process cannot send in the session of {name!r}, so this message was not stored. Return the values to "
+    f"that function, and send them there. {WAY_OUT}"
+)
+HAS_FAILED: Final = (
+    "The attempt of {name!r} has already been rolled back, so this message was not stored. Wait for your threads and "
+    f"asyncio tasks before the function ends. {WAY_OUT}"
+)
+HOLDS_LOCK: Final = (
+    "This message cannot have a transaction of its own, because {name!r} has written in its session, and SQLite has "
+    "one writer at a time. Send it before the first write, or from an @app.on_failure hook. To store it with the "
+    "function's changes, use queue.on(session)."
+)
+
+
+class Guard(Protocol):
+    """What the worker knows about the sessions of one attempt."""
+
+    def session(self) -> Session:
+        """Return the session that the worker will commit."""
+
+    def sessions(self) -> list[Session]:
+        """Return all sessions that the function has had."""
+
+    def blocks_other_writers(self) -> bool:
+        """Whether the function holds SQLite's write lock."""
+
+
+class TaskSession:
+    """The session of one attempt. The function's threads or asyncio tasks, and the worker, take turns to use it."""
+
+    def __init__(self, name: str | None, queue: Queue, guard: Guard, *, is_async: bool) -> None:
+        """`name` is the function's, and `queue` is the worker's."""
+        self.name = name
+        self.is_async = is_async
+        self.transactions = database_runtime(queue).transactions
+        self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
+        self._guard = guard
+        self._process_id = os.getpid()
+        self._task_lock = asyncio.Lock()
+        self._lock_owner: asyncio.Task[Any] | None = None
+        self._committing: SessionTransaction | None = None
+        self._has_failed = False
+
+    @contextmanager
+    def joined_by_sends(self) -> Iterator[None]:
+        """Let sends join this session while the block runs. Unless it commits, the attempt has failed.
+
+        Hooks run later in this context, and send by themselves. Threads and asyncio tasks keep their copy of it.
+        """
+        session_token = task_session.set(self)
+        check_token = before_own_send.set(self._check_own_send)
+        open_sessions.add(self)
+        try:
+            yield
+        finally:
+            self._has_failed |= self._committing is None
+            open_sessions.discard(self)
+            before_own_send.reset(check_token)
+            task_session.reset(session_token)
+
+    @asynccontextmanager
+    async def task_turn(self) -> AsyncIterator[None]:
+        """Wait until no other asyncio task is using the session. This is reentrant, for the session's listeners."""
+        if self._lock_owner is asyncio.current_task():
+            yield
+            return
+        async with self._task_lock:
+            self._lock_owner = asyncio.current_task()
+            try:
+                yield
+            finally:
+                self._lock_owner = None
+
+    def commit(self, session: Session) -> None:
+        """Commit the session. Its listeners can still join before the COMMIT, and send by themselves after it."""
+        self._committing = session.get_transaction()
+        try:
+            session.commit()
+        except BaseException:
+            self._has_failed = True  # Now, because another thread may get the next turn.
+            raise
+
+    def is_open(self) -> bool:
+        """Whether the transaction has neither been committed nor given up."""
+        return not self._has_failed and (self._committing is None or self._committing.is_active)
+
+    def send(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool) -> R:
+        """Send in this session or, once that is committed, in a new transaction. Raises Misconfigured.
+
+        In an async function, a send that is not awaited cannot join. Unless it `must_join`, it only gets a warning.
+        """
+        self._check_usable()  # Before the lock, which may be held for ever in a forked child.
+        with self.thread_turn:
+            self._check_usable()
+            if self.is_open():
+                if not self.is_async or _is_in_run_sync():
+                    return call(queue.on(self._guard.session()))
+                if must_join:
+                    raise Misconfigured(MUST_AWAIT)
+                warn_once(NOT_AWAITED.format(name=self.name))
+        return call(queue)
+
+    def check_bind(self, bind: Any) -> None:
+        """Raise Misconfigured if `bind` is this session, and the worker can no longer commit what is sent in it."""
+        session = session_of(bind)
+        if getattr(session, "sync_session", session) in self._guard.sessions():
+            self._check_usable()
+
+    def _check_usable(self) -> None:
+        if os.getpid() != self._process_id:
+            raise Misconfigured(IN_A_FORK.format(name=self.name))
+        if self._has_failed:
+            raise Misconfigured(HAS_FAILED.format(name=self.name))
+
+    def _check_own_send(self, transactions: Transactions) -> None:
+        is_blocking = self.is_open() and self._guard.blocks_other_writers()
+        if is_blocking and is_same_place(engine_in_use(transactions), engine_in_use(self.transactions)):
+            raise Misconfigured(HOLDS_LOCK.format(name=self.name))
+
+
+task_session: Final[ContextVar[TaskSession | None]] = ContextVar("recovery.task_session", default=None)
+open_sessions: Final[set[TaskSession]] = set()
+"""The sessions of all functions that are running in this process."""
+
+
+def _is_in_run_sync() -> bool:
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and greenlet.getcurrent().parent is not None

@@ -1,0 +1,298 @@
+"""A send in a function with `session=True` joins its transaction, or says that it cannot (clause 4.33)."""
+
+import asyncio
+import multiprocessing
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import sessionmaker
+
+from recovery import App, InvalidEnvelope, Misconfigured, Queue, migrate
+from recovery.storage.log import warn_once
+from recovery.testing import redirect, run_claimable, sent, temporary_queue
+from tests.plugins.databases import only_postgresql, only_sqlite
+from tests.worker.test_sessions import Point, plain
+from tests.worker.test_sessions import shop as shop
+
+coroutines = pytest.mark.parametrize("way", ["coroutines"], indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def _no_earlier_warnings():
+    warn_once.cache_clear()
+
+
+def mail_of(app):
+    return app.task(lambda to: None, name="mail", queue="mail")
+
+
+def mails(queue):
+    return sorted(task.payload["to"] for task in sent(queue, "mail"))
+
+
+def run(shop, *messages):
+    acks = shop.queue.send_all(messages)
+    run_claimable(shop.queue, shop.app, queues=["default"])
+    return [shop.queue.task(ack.task_id) for ack in acks]
+
+
+def test_4_33_every_way_of_sending_joins(shop, database_url, caplog):
+    mail = mail_of(shop.app)
+    mail_of_other = mail_of(App(url=database_url, principal="post"))
+    queue_from_import = shop.app.get_queue()
+
+    @shop.task(max_attempts=1)
+    def confirm(session, order: int):
+        shop.app.get_queue().send("mail", {"to": f"{order} name"})
+        shop.app.get_queue().send_all([mail.message(f"{order} batch")])
+        shop.app.get_queue().emit(f"paid:{order}", {"to": f"{order} event"}, to="mail")
+        queue_from_import.send(mail.message(f"{order} kept"))
+        mail_of_other.send(f"{order} other")
+        return 1 / order
+
+    assert run(shop, confirm.message(0))[0].reason.startswith("ZeroDivisionError")
+    assert sent(shop.queue, "mail") == []
+    assert run(shop, confirm.message(1))[0].state == "done"
+    assert [task.sender for task in sent(shop.queue, "mail")] == ["shop"] * 4 + ["post"]
+    assert "Warning" not in caplog.text
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_4_33_listeners_send_only_with_a_task_that_is_done(shop, is_refused):
+    mail = mail_of(shop.app)
+    events = ["after_commit", "after_flush", "before_commit"]
+
+    @shop.task()
+    def confirm(session):
+        for event in events:
+            sa.event.listen(session, event, lambda *_, event=event: mail.send(event))
+        session.add(Point(order_id=7))
+        return object() if is_refused else None
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ([] if is_refused else events)
+
+
+@plain
+def test_4_31_an_app_on_another_database_sends_to_its_own(shop, new_migrated):
+    with Queue.open(new_migrated()) as books:
+        mail = mail_of(App(session=sessionmaker(books.engine), principal="books"))
+
+        @shop.task()
+        def confirm(session):
+            session.execute(sa.insert(Point).values(order_id=7))
+            mail.send("ada")
+
+        run(shop, confirm.message())
+        assert mails(books) == ["ada"]
+    assert mails(shop.queue) == []
+
+
+@plain
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_4_33_a_forked_child_cannot_send(shop):
+    mail = mail_of(shop.app)
+
+    def send_in_child(session):
+        for send in (lambda: mail.send("ada"), lambda: mail.on(session).send("ada")):
+            with pytest.raises(Misconfigured, match=r"forked process.*own_transaction"):
+                send()
+        mail.using(own_transaction=True).send("bob")
+
+    @shop.task()
+    def confirm(session):
+        child = multiprocessing.get_context("fork").Process(target=send_in_child, args=[session])
+        child.start()
+        child.join()
+        return child.exitcode
+
+    assert run(shop, confirm.message())[0].result == 0
+    assert mails(shop.queue) == ["bob"]
+
+
+@coroutines
+@pytest.mark.parametrize("fails", [True, False])
+def test_4_33_a_late_send_raises_if_its_attempt_has_failed(shop, fails):
+    mail = mail_of(shop.app)
+    has_ended = asyncio.Event()
+    background = []
+
+    async def send_late():
+        await has_ended.wait()
+        await mail.send_async("ada")
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        background.append(asyncio.create_task(send_late()))
+        assert not fails
+
+    @shop.app.on_stop
+    async def let_it_send():
+        has_ended.set()
+        await asyncio.wait(background)
+
+    run(shop, confirm.message())
+    assert isinstance(background[0].exception(), Misconfigured) == fails
+    assert mails(shop.queue) == ([] if fails else ["ada"])
+
+
+def test_4_33_hooks_send_after_a_failure(shop):
+    mail = mail_of(shop.app)
+    shop.app.on_failure(lambda error, claim: mail.send("on_failure"))
+
+    @shop.app.around
+    @contextmanager
+    def audit():
+        try:
+            yield
+        finally:
+            mail.send("around")
+
+    run(shop, shop.task(name="confirm")(lambda session: mail.send("ada") and 1 / 0).message())
+    assert mails(shop.queue) == ["around", "on_failure"]
+
+
+def test_4_33_a_thread_without_the_context_gets_a_warning(shop, database_url, caplog):
+    mail = mail_of(App(url=database_url, principal="post"))
+
+    @shop.task()
+    def confirm(session):
+        with ThreadPoolExecutor(1) as pool:
+            list(pool.map(mail.send, ["ada", "bob"]))
+        raise KeyError
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["ada", "bob"]
+    assert caplog.text.count("A thread has sent a message while 'confirm'") == 1
+
+
+@coroutines
+def test_4_33_a_send_without_await_gets_a_warning(shop, database_url, caplog):
+    mail = mail_of(App(url=database_url, principal="post"))
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        shop.app.get_queue().send(mail.message("ada"))
+        mail.send("bob")
+        await mail.using(own_transaction=True).send_async("cy")
+        await mail.send_async("joined")
+        raise KeyError
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["ada", "bob", "cy"]
+    assert caplog.text.count("without await") == 1
+
+
+@pytest.mark.parametrize("opens_queue", [False, True])
+def test_4_33_a_message_can_outlive_a_failure(shop, backend, open_queue, opens_queue):
+    mail = mail_of(shop.app)
+
+    def alert(to):
+        return (
+            open_queue(principal="shop").send(mail.message(to))
+            if opens_queue
+            else mail.using(own_transaction=True).send(to)
+        )
+
+    @shop.task()
+    def confirm(session):
+        alert("before")
+        session.execute(sa.insert(Point).values(order_id=7))
+        alert("after")
+        raise KeyError
+
+    (task,) = run(shop, confirm.message())
+    assert mails(shop.queue) == (["before"] if backend == "sqlite" else ["after", "before"])
+    assert ("on_failure hook" if backend == "sqlite" else "KeyError") in task.last_error
+
+
+def test_4_33_own_transaction_is_never_dropped():
+    alert = mail_of(App()).using(own_transaction=True).using(delay=1)
+    for use in (alert.message, alert.on(sessionmaker()()).send):
+        with pytest.raises(InvalidEnvelope, match="own_transaction"):
+            use("ada")
+
+
+@plain
+@pytest.mark.parametrize(("end", "warns"), [("close", True), ("commit", False), ("rollback", False)])
+def test_4_25_a_send_into_a_session_that_is_then_closed(shop, caplog, end, warns):
+    mail = mail_of(shop.app)
+
+    @shop.app.task
+    def confirm():
+        with shop.app.session() as session:
+            with session.begin_nested():
+                mail.on(session).send("ada")
+            getattr(session, end)()
+
+    run(shop, confirm.message())
+    assert ("did not commit" in caplog.text) == warns
+
+
+@pytest.mark.slow
+@only_sqlite
+@plain
+def test_4_26_a_commit_that_a_cancel_refuses_is_no_interruption(shop, caplog):
+    @shop.app.around
+    @contextmanager
+    def slow_to_end():
+        yield
+        time.sleep(0.5)  # The watchdog looks meanwhile.
+
+    export = shop.task(name="export", claim=True)(lambda session, claim: shop.queue.cancel(claim.task_id))
+    assert run(shop, export.message())[0].state == "cancelled"
+    assert "still running" not in caplog.text
+
+
+def test_9_16_no_send_reaches_the_real_database(tmp_path):
+    app = App(session=sessionmaker(sa.create_engine(f"sqlite:///{tmp_path}/real.db")), principal="shop")
+    queue_from_import = app.get_queue()
+    engine = sa.create_engine("sqlite://")
+    with redirect(app, engine) as queue:
+        queue_from_import.send("mail", {"to": "ada"})
+        assert mails(queue) == ["ada"]
+        for sender in (queue, queue_from_import, app.get_queue()):
+            with pytest.raises(Misconfigured, match="another database"):
+                sender.on(app.session())
+    engine.dispose()
+    with temporary_queue(), pytest.raises(Misconfigured, match="another database"):
+        app.get_queue().on(app.session())
+    assert not (tmp_path / "real.db").exists()
+
+
+@plain
+def test_9_16_a_test_in_a_transaction_sees_what_production_would(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task(claim=True, backoff=0)
+    def confirm(session, claim):
+        mail.send("undone")
+        session.rollback()
+        session.execute(sa.insert(Point).values(order_id=claim.attempt))
+        mail.send("ada")
+        assert claim.attempt == 2
+
+    with shop.engine.connect() as connection:
+        connection.begin()
+        shop.app.session = sessionmaker(connection)
+        with redirect(shop.app, connection) as queue:
+            confirm.send()
+            run_claimable(queue, shop.app)
+            assert connection.scalars(sa.select(Point.order_id)).all() == [2]
+            assert mails(queue) == ["ada"]
+    assert shop.points() == []
+
+
+@only_postgresql
+@plain
+def test_4_33_an_app_with_its_own_schema_joins(shop, database_url):
+    migrate(database_url, schema="post")
+    post = App(url=database_url, principal="post", schema="post")
+    mail = mail_of(post)
+    confirm = shop.task(name="confirm")(lambda session, order: mail.send(order) and 1 / order)
+    run(shop, confirm.message(0), confirm.message(1))
+    assert mails(post.get_queue()) == [1]
+    assert mails(shop.queue) == []
