@@ -32,7 +32,7 @@ from recovery.worker.execution.attempt import INTERRUPT, Attempt, Ending, Interr
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.gate import check_guards, guarded
 from recovery.worker.execution.heartbeat import Heartbeat
-from recovery.worker.execution.runner import call_hooks, on_interrupt, run_to_end
+from recovery.worker.execution.runner import Runner, call_hooks, on_interrupt, run_to_end
 from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.sessions import check_sessions, with_sessions
 from recovery.worker.execution.slots import FAILURES_MAX, Slots
@@ -266,6 +266,17 @@ class Worker(FormerWorkerMethods):
     def store(self, ended: Sequence[tuple[Claim, Ending]]) -> list[Outcome]:
         """Deprecated: `recovery work` stores the endings of a process that has died with `store_endings`."""
         return store_endings(self.queue, ended, self.execution_state.owner)
+
+
+def call_failure_hooks(worker: Worker, failures: Sequence[tuple[Exception, Claim]]) -> None:
+    """Call the failure hooks of a worker's App for attempts whose own process has died."""
+    with _own_event_loop() as loop:
+        runner = Runner(loop, worker.queue, worker.app, is_inline=True, ledger=None, on_end=bool)
+        if runner.failures is not None:
+            for error, claim in failures:
+                runner.failures.add_without_attempt(error, claim)
+            runner.report_late_failures(worker.execution_state.callee_of)
+        runner.close()
 
 
 def _routes(handler: handlers.Handler | App, queues: Sequence[str] | None) -> list[Route | FunctionRoutes]:

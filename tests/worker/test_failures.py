@@ -219,3 +219,59 @@ def test_16_4_a_drain_sees_the_caller_of_a_call_that_fails_for_the_budget(shop):
     app.handler("trip")(lambda payload, task: task.call_all([Message("model", {"n": n}) for n in range(3)]))
     app.handler("model")(lambda payload: report_cost(1))
     assert run_request(shop, app, shop.send("trip", {}, budget_usd=2).task_id).state == "failed"
+
+
+def test_4_28_a_plain_hook_leaves_the_event_loop_free(shop):
+    app = App()
+    loops = []
+    answers = []
+
+    @app.task
+    async def charge():
+        loops.append(asyncio.get_running_loop())
+        raise KeyError
+
+    @app.on_failure
+    def wait_for_the_loop(error, claim):
+        answers.append(asyncio.run_coroutine_threadsafe(asyncio.sleep(0, "free"), loops[0]).result(5))
+
+    shop.send(charge.message())
+    run_claimable(shop, app)
+    assert answers == ["free"]
+
+
+CRASHING = """
+import asyncio, contextlib, contextvars, os, sys, recovery
+app = recovery.App()
+tenant = contextvars.ContextVar("tenant")
+started = []
+app.on_start(lambda: started.append(contextlib.nullcontext()))
+app.around(lambda: started[0])
+
+@app.around
+@contextlib.{kind}contextmanager
+{prefix}def in_tenant():
+    token = tenant.set(recovery.current_claim().payload["name"])
+    try:
+        yield
+    finally:
+        tenant.reset(token)
+
+@app.task(max_attempts=1)
+{prefix}def charge(name):
+    os._exit(3)
+
+@app.on_failure
+def mark(error, claim):
+    print("marked", asyncio.run(asyncio.sleep(0, tenant.get())), type(error).__name__, file=sys.stderr)
+"""
+
+
+@pytest.mark.slow
+@only_sqlite
+@pytest.mark.parametrize("kind", ["", "async"])
+def test_4_28_a_hook_in_a_new_process_has_the_contexts(command, kind):
+    """One context needs `on_start`, which that process does not run. The others are entered all the same."""
+    (command.folder / "crashing.py").write_text(CRASHING.format(kind=kind, prefix=kind and "async "))
+    command.run("send", "--as", "me", "--payload", '{"recovery:function": "charge", "name": "ada"}')
+    assert "marked ada ChildProcessError" in command.run("work", "--app", "crashing:app", "--drain").err

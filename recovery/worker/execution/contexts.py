@@ -3,7 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    contextmanager,
+    suppress,
+)
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import Any
 
@@ -29,6 +37,36 @@ async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt:
                 await stack.enter_async_context(_AsyncPassingOn(manager, attempt))
             else:
                 stack.enter_context(_PassingOn(_plain(manager), attempt))
+
+
+def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
+    """Raise an error inside them, as a handler would, and return the context variables that they have set.
+
+    One that cannot be entered is left out: it may need `on_start`, or a real attempt.
+    """
+    variables = copy_context()
+    with suppress(Exception), ExitStack() as stack:
+        for around in arounds:
+            with suppress(Exception):
+                enter([around], stack, attempt)
+        variables = copy_context()
+        raise error
+    report_dropped_errors(attempt, error)
+    return variables
+
+
+async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
+    """Do what `pass_through` does, for an async handler."""
+    variables = copy_context()
+    with suppress(Exception):
+        async with AsyncExitStack() as stack:
+            for around in arounds:
+                with suppress(Exception):
+                    await enter_async([around], stack, attempt)
+            variables = copy_context()
+            raise error
+    report_dropped_errors(attempt, error)
+    return variables
 
 
 def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:

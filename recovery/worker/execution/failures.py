@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import Context
 from dataclasses import dataclass, replace
 
 from recovery import handlers
@@ -23,7 +23,8 @@ class Failure:
 
     error: BaseException
     claim: Claim
-    context: Context
+    context: Context | None = None
+    """None if the handler has not run in this process."""
 
 
 class Failures:
@@ -37,15 +38,20 @@ class Failures:
         self._queue, self._now = queue, now
         self._was_final: dict[Attempt, bool] = {}
         """Of the attempts that are reported, but not stored yet."""
-        self._in_doubt: dict[Attempt, Failure] = {}
+        self._in_doubt: dict[Attempt, BaseException] = {}
+        self._contexts: dict[Attempt, Context | None] = {}
         self._late: deque[Failure] = deque()
+
+    def keep_context(self, attempt: Attempt, variables: Context | None) -> None:
+        """Keep an attempt's context variables until its ending is stored, which may still fail it."""
+        self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
         """Return the claim with which to call the hooks now, if the attempt has failed."""
         if ending.update is None:
             return None
         if attempt.has_sent_commit:
-            self._in_doubt[attempt] = Failure(error, attempt.claim, copy_context())
+            self._in_doubt[attempt] = error
             return None
         is_final = self._decide_if_final(attempt, ending.update)
         if not is_final and ending.update.action is not Action.FAIL:
@@ -66,18 +72,23 @@ class Failures:
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
         """Keep a failure for `late` unless the hooks already know all about it."""
-        was_final, failure = self._was_final.pop(attempt, None), self._in_doubt.pop(attempt, None)
+        was_final = self._was_final.pop(attempt, None)
+        error = self._in_doubt.pop(attempt, None)
+        context = self._contexts.pop(attempt, None)
         is_final = outcome.state == states.FAILED
         if (is_final and not was_final) or (outcome.kind is Kind.FAILED and was_final is None):
-            failure = failure or Failure(handlers.Failed(outcome.error or outcome.state), attempt.claim, copy_context())
-            self._late.append(replace(failure, claim=replace(attempt.claim, is_final=is_final)))
+            error = handlers.Failed(outcome.error or outcome.state) if error is None else error
+            self._late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
+
+    def add_without_attempt(self, error: Exception, claim: Claim) -> None:
+        """Keep the failure of a task whose handler has not run in this process. Its payload is read again."""
+        self._late.append(Failure(error, _with_message(self._queue, claim)))
 
     def add_unaffordable(self, tasks: Sequence[Unaffordable], owner: str) -> None:
         """Keep the failures of tasks whose request has spent its budget."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
-            claim = replace(with_message(self._queue, bare), is_final=True)
-            self._late.append(Failure(handlers.Failed(task.reason), claim, copy_context()))
+            self.add_without_attempt(handlers.Failed(task.reason), replace(bare, is_final=True))
 
     def has_late(self) -> bool:
         """Whether `late` has anything."""
@@ -90,7 +101,7 @@ class Failures:
                 yield self._late.popleft()
 
 
-def with_message(queue: Queue, claim: Claim) -> Claim:
+def _with_message(queue: Queue, claim: Claim) -> Claim:
     """Return a claim with the payload and the options of its task, if they can be read."""
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:

@@ -19,6 +19,7 @@ from recovery.model.states import FAILED, WORKER_STOPPED
 from recovery.queue import Queue
 from recovery.storage.log import lasting_logger
 from recovery.worker.execution.attempt import Attempt, Kind, Outcome, Stuck
+from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.slots import Slots
 from recovery.worker.loop import PAUSE_SECONDS, Lifecycle, logger
 from recovery.worker.pool.ledger import Ledger
@@ -101,6 +102,7 @@ class WorkerState(Lifecycle):
         super().__init__(owner, queue.settings.clock)
         self.queue, self.slots, self._grace_seconds = queue, slots, grace_seconds
         self.queues = tuple(name for group in slots for name in group.queues)
+        self.slots_of = {name: group for group in slots for name in group.queues}
         self.slot_count = sum(group.count for group in slots)
         self.run = RunState()
         """The current run, or the last one."""
@@ -150,6 +152,10 @@ class WorkerState(Lifecycle):
         super().connection_lost(error)
         if is_news and type(error) is Busy and self.queue.runtime.url.get_backend_name() == "sqlite":
             logger.warning(ONE_WRITER)
+
+    def callee_of(self, claim: Claim) -> Callee:
+        """Return what to call for a task."""
+        return self.slots_of[claim.queue].callee_of(claim)
 
     def is_stopping(self) -> bool:
         """Whether the worker was told to stop."""

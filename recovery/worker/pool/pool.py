@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import math
 import mmap
@@ -33,8 +32,6 @@ from recovery.storage.forks import is_patched
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
-from recovery.worker.execution.failures import with_message
-from recovery.worker.execution.runner import call_hooks
 from recovery.worker.execution.slots import FAILURES_MAX
 from recovery.worker.execution.state import log_outcomes
 from recovery.worker.loop import NO_ANSWER, logger
@@ -42,7 +39,7 @@ from recovery.worker.pool import reloading
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
 from recovery.worker.pool.leftovers import kill_programs
 from recovery.worker.pool.processes import REPLACE, Job, Note, Processes
-from recovery.worker.worker import GEVENT_REMEDY, Worker
+from recovery.worker.worker import GEVENT_REMEDY, Worker, call_failure_hooks
 
 R = TypeVar("R")
 OBJECTS_PER_SLOT: Final = 40
@@ -242,16 +239,15 @@ class WorkerPool:
         outcomes = store_endings(queue, ended)
         self._report(self._make_reporter(), outcomes)
         failures = [
-            (replace(claim, is_final=outcome.state == FAILED), ChildProcessError(outcome.error))
+            (ChildProcessError(outcome.error), replace(claim, is_final=outcome.state == FAILED))
             for (claim, _), outcome in zip(ended, outcomes, strict=True)
             if outcome.kind is Kind.FAILED or outcome.state == FAILED
         ]
         # An App sets up its log when it is imported, and is told of the failures that its own process could not report.
         app = self._load(queue) if self._config.is_app and failures else None
         log_outcomes(outcomes)
-        if isinstance(app, App):
-            for claim, error in failures:
-                asyncio.run(call_hooks(app.failure_hooks, error, with_message(queue, claim)))
+        if isinstance(app, App) and app.failure_hooks:
+            call_failure_hooks(self._new_worker(queue, 1), failures)
 
     def _report(self, reporter: Reporter, outcomes: Sequence[Outcome]) -> None:
         if any(outcome.state == FAILED for outcome in outcomes):
