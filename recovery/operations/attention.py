@@ -32,9 +32,10 @@ from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, Wor
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
-from recovery.repositories.entries import RESOLVE, RETRY, TASK
+from recovery.repositories.entries import RESOLVE, RETRY
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import has_state
+from recovery.repositories.tasks.put_off import is_put_off, of_last_attempt
 from recovery.repositories.workflows.notices import of_notice
 from recovery.repositories.workflows.questions import is_open_question
 from recovery.storage.clock import NOW
@@ -191,22 +192,16 @@ class _Survey(Repository):
         """Yield the tasks that their last worker has given back, because it lacks or has paused their function."""
         if not any(status.waiting or status.later for status in queues):
             return
-        tasks, last_kind = self.tables.tasks, self._last_kind()
-        was_given_back = in_state(tasks, states.PENDING) & tasks.c.last_error.is_not(None)
+        latest_first = self.tables.tasks.c.claimed_at.desc()
         left_behind: list[Concern] = []
         for kind in Declined:
-            if rows := self._rows(tasks, was_given_back & (last_kind == kind.value), tasks.c.claimed_at.desc()):
+            is_declined = is_put_off(self.tables, kind)
+            if rows := self._rows(self.tables.tasks, is_declined, latest_first, of_last_attempt(self.tables, "reason")):
                 command = suggested("show", rows.task_ids[0][:12])
                 yield rows.concern(kind.value, f"{rows.total} put off by workers", command)
                 if kind is Declined.UNKNOWN:
-                    left_behind += self._left_behind(was_given_back & (last_kind == kind.value))
+                    left_behind += self._left_behind(is_declined)
         yield from left_behind
-
-    def _last_kind(self) -> sa.ScalarSelect[str]:
-        """Select how the last attempt of a pending task has ended."""
-        tasks, journal = self.tables.tasks, self.tables.journal
-        is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
-        return sa.select(journal.c.kind).where(*is_last).limit(1).scalar_subquery()
 
     def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
@@ -235,10 +230,8 @@ class _Survey(Repository):
         for state, verb in BAD_ENDS.items():
             command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
             yield from self._grouped(state, is_news, f"{verb} in the last {BAD_END_HOURS} hours", command)
-        # A task that a worker has put off since its failure is counted by `declined`.
-        is_tried = is_wanted if sender else sa.func.coalesce(self._last_kind(), "").not_in(list(map(str, Declined)))
         command = suggested("list", state=states.RETRYING)
-        yield from self._grouped(states.RETRYING, is_tried, "will be tried again after an error", command)
+        yield from self._grouped(states.RETRYING, is_wanted, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:

@@ -18,7 +18,7 @@ from recovery.model.messages import Task
 
 T = TypeVar("T")
 
-PROTOCOL: Final = 6
+PROTOCOL: Final = 7
 STRICT_FIELDS: Final = 2
 """The first protocol whose service refuses an unknown field instead of ignoring it."""
 NAMED_STEPS: Final = 3
@@ -37,6 +37,8 @@ QUEUE_LIMITS: Final = 5
 """The first protocol with the limits of queues."""
 INCIDENTS: Final = 6
 """The first protocol with tracebacks, slots, the overview, the workload, counts, and filters by error."""
+UNPAUSES: Final = 7
+"""The first protocol with which a paused worker learns of `unpause`."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

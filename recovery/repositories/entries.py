@@ -39,6 +39,8 @@ RESTORE: Final = "restore"
 """The subject of another such entry, which only a restore makes."""
 UPGRADE: Final = "upgrade"
 """The subject of one more such entry: the tables of release 905cba8 were converted."""
+UNPAUSE: Final = "unpause:"
+"""With a queue's name appended, the subject of an entry with the number 0 whose `attempt` counts its unpauses."""
 
 
 class Kind(StrEnum):

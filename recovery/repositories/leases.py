@@ -52,6 +52,15 @@ class GivenBack(NamedTuple, Generic[_State]):
     kind: Kind
     values: Mapping[str, Any]
 
+    def keeps_error(self) -> bool:
+        """Whether the task did not run this time, and has the error of an earlier attempt."""
+        return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
+
+    def changes(self) -> dict[str, Any]:
+        """Return the columns to store."""
+        error = {} if self.keeps_error() else {"last_error": self.reason}
+        return {"available_at": self.available_at, **error, **self.values}
+
 
 class Leases(Repository, ABC, Generic[_State, _Named]):
     """Locks the rows of one table, checks their claims, and gives them back. Tasks and replies each have a subclass."""
@@ -158,8 +167,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     def give_back_each(self, items: Sequence[GivenBack[_State]]) -> None:
         """Make claimed rows pending again, and note the attempt that ended: the next claim overwrites its columns."""
-        changes = [{"available_at": item.available_at, "last_error": item.reason, **item.values} for item in items]
-        self.update_each(self.table, [item.row for item in items], changes, state=states.PENDING, lease_until=None)
+        for keeps_error in {item.keeps_error() for item in items}:  # One statement sets the same columns in all rows.
+            batch = [item for item in items if item.keeps_error() == keeps_error]
+            changes = [item.changes() for item in batch]
+            self.update_each(self.table, [item.row for item in batch], changes, state=states.PENDING, lease_until=None)
         for topic in {self.topic_of(item.row) for item in items}:
             self.unit.announce(topic)
         JournalEntryRepository(self.unit).add_each(self.subject, [(item.row, item.reason, item.kind) for item in items])

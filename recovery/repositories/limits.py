@@ -7,7 +7,7 @@ a slot counts only while its task is running, so no crash can leak one. Nobody w
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -154,6 +154,13 @@ class LimitRepository(Repository):
             next_at = pace.first_start(limit.next_at, now) + len(numbers) * pace.interval_seconds
             self._update(limit.queue, next_at=next_at)
         self._add_slots(limit, numbers)
+
+    def refund_starts(self, counts: Mapping[str, int]) -> None:
+        """Give back to the rate of each queue the starts of so many tasks, which were claimed but did not run."""
+        paced = [queue for queue, row in self.of_queues(counts).items() if row.rate is not None]
+        for queue, row in self._lock(paced).items():
+            if row.rate is not None and row.next_at is not None:
+                self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
         """Give a slot to a locked task whose claim is resumed. Return False if its queue is full."""

@@ -114,6 +114,11 @@ class Evidence:
         }
         return dict(sorted(claims.items()))
 
+    def was_put_off_again(self, key: ClaimKey) -> bool:
+        """Whether a claim may be missing from the journal, which keeps only the last time that a pause put it off."""
+        later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
+        return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
+
     @cached_property
     def grants(self) -> list[Grant]:
         """Every claim that an actor or a handler was given."""

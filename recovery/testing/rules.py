@@ -185,7 +185,7 @@ def sent_has_one_effect(run: Evidence) -> Findings:
 def answered_is_recorded(run: Evidence) -> Findings:
     """A confirmed claim, `finish`, `cancel`, `retry`, `answer` or `accept` is stored [3.4, 5.1, 5.6]."""
     for grant in run.grants:
-        if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner:
+        if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner and not run.was_put_off_again(grant.key):
             yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
     for call in run.answered(*FINISHING, "cancel", "retry", "answer", "accept"):
         if call.answered.get("cancelled", True) and not run.is_stored(call):
@@ -238,7 +238,8 @@ def journal_replays(run: Evidence) -> Findings:
     first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:
         before = key._replace(fence=key.fence - 1)
-        if key.subject == TASK and key.fence > first_fence and before not in run.stored_claims:
+        is_missing = key.subject == TASK and key.fence > first_fence and before not in run.stored_claims
+        if is_missing and not run.was_put_off_again(before):
             yield key.name, f"the claim with fence {before.fence} is missing"
 
 

@@ -120,7 +120,7 @@ def test_4_17_a_pause_holds_for_one_queue(queue, error, pause_after, calls, paus
         return [pause.queue for pause in queue.workers()[0].pauses]
 
     for name in ["bad"] * 8 + ["good"]:
-        queue.send(name, {})
+        queue.send(name, {}, max_attempts=1)
     worker = Worker(queue, handler, queues=["bad", "good"], pause_after=pause_after)
     worker.run()
     assert (sum(task.attempts for task in sent(queue, "bad")), sent(queue, "good")[0].result) == (calls, paused)

@@ -80,6 +80,8 @@ class AgentHandler:
     are refused, unless `allow` has `execute` or `edit`.
     """
 
+    runs_program = True
+
     def __init__(
         self,
         queue: Queue,

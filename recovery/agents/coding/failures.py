@@ -10,7 +10,7 @@ from typing import Final
 
 from recovery.agents.coding.profiles import PROFILES, Profile
 from recovery.agents.reports import NOT_STARTED, TASK_REFUSED, Report, events, last_error
-from recovery.handlers import Failed, Postponed
+from recovery.handlers import Failed, Postponed, WorkerProblem
 
 LIMIT_SECONDS: Final = (60.0, 691_200.0)
 """The shortest and the longest pause until a limit is reset. The longest limits are weekly."""
@@ -49,17 +49,17 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
     elif _has_any(words, NO_TOOLS):
         return no_tools(name, report)
     elif _has_any(words, WRONG_ARGUMENTS) and not events(output):
-        return Postponed(f"{name} does not accept the arguments after `--`. See: {name} --help.", began=False)
+        return WorkerProblem(f"{name} does not accept the arguments after `--`. See: {name} --help.", began=False)
     else:
         return None
-    return Postponed(f"{name} {reason}", began=report.began)
+    return WorkerProblem(f"{name} {reason}", began=report.began)
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
     """Return the outcome of a session that could not be opened, or of a turn that has stopped for a known reason."""
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
-        return Postponed(f"{name} could not open a session: {cause}.", began=False)
+        return WorkerProblem(f"{name} could not open a session: {cause}.", began=False)
     if report.error_code not in profile.stops:
         return None
     reason = f"{name} {profile.stops[report.error_code]} ({report.error_code})"
@@ -82,7 +82,7 @@ def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Fa
 def no_tools(name: str, report: Report) -> Postponed:
     """Return the pause for an agent whose MCP server has failed."""
     reason = f"{name} could not start an MCP server that it needs. Check that `recovery mcp` runs."
-    return Postponed(reason, seconds=NO_TOOLS_SECONDS, began=report.began)
+    return WorkerProblem(reason, seconds=NO_TOOLS_SECONDS, began=report.began)
 
 
 def complains(output: str, any_of: Sequence[str]) -> bool:
@@ -93,11 +93,11 @@ def complains(output: str, any_of: Sequence[str]) -> bool:
 def _limit_reached(name: str, report: Report) -> Postponed:
     reason, now = f"{name} has reached the limit of its account", time.time()
     if report.resets_at is None:
-        return Postponed(f"{reason}.", began=report.began)
+        return WorkerProblem(f"{reason}.", began=report.began)
     shortest, longest = LIMIT_SECONDS
     seconds = min(max(report.resets_at - now, shortest), longest)
     until = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(now + seconds))
-    return Postponed(f"{reason}, which resets at {until}.", seconds=seconds, began=report.began)
+    return WorkerProblem(f"{reason}, which resets at {until}.", seconds=seconds, began=report.began)
 
 
 def _plain_lines(output: str) -> str:

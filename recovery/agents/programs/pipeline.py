@@ -25,6 +25,7 @@ def handing_on(queue: Queue, program: Program, then: Sequence[str]) -> Program:
         result = program(payload, claim)
         return Finish(result, [Message(name, payload_of(result)) for name in names])
 
+    vars(handle)["runs_program"] = True
     return handle
 
 

@@ -24,7 +24,7 @@ from recovery import handlers
 from recovery.agents.programs import step_commands
 from recovery.agents.programs.runs import POLL_SECONDS, tail
 from recovery.errors import CallFailed, Misconfigured
-from recovery.handlers import Failed, Postponed
+from recovery.handlers import Failed, WorkerProblem
 from recovery.model.durations import parse_span
 from recovery.model.encoding.conversion import result_as_text
 from recovery.model.messages import Message
@@ -118,7 +118,7 @@ class ProgramSteps:
             yield from _looked_up(name, partial(wanted_steps.sleep, name, _seconds(request["span"])))
             return {}
         if self._settings.principal is None:
-            raise Postponed(NO_SENDER, seconds=math.inf)
+            raise WorkerProblem(NO_SENDER, seconds=math.inf)
         expires_in = None if request["expires"] is None else _seconds(request["expires"])
         if request["verb"] == "ask":
             question = (request["to"], request["question"], request["choices"], expires_in)

@@ -24,12 +24,14 @@ def sparing_the_task(*, began: bool) -> Iterator[None]:
     try:
         yield
     except NO_ANSWER as error:
-        raise handlers.Postponed(str(error), seconds=PAUSE_SECONDS, began=began) from error
+        raise handlers.WorkerProblem(str(error), seconds=PAUSE_SECONDS, began=began) from error
     except Misconfigured as error:
-        raise handlers.Postponed(str(error), began=began) from error
+        raise handlers.WorkerProblem(str(error), began=began) from error
     except OSError as error:
         place = f" ({error.filename})" if error.filename else ""
-        raise handlers.Postponed(f"The worker cannot run programs: {error.strerror}{place}.", began=began) from error
+        raise handlers.WorkerProblem(
+            f"The worker cannot run programs: {error.strerror}{place}.", began=began
+        ) from error
     except handlers.Failed as error:
         if error.retryable and handlers.should_stop():  # A program may answer SIGTERM with any exit code.
             handlers.raise_if_interrupted()

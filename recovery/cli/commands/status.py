@@ -182,10 +182,10 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_pr
 
 
 def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:
-    """Let workers claim tasks from QUEUE again."""
+    """Let workers claim tasks from QUEUE again.
+
+    This also ends the pauses that workers have begun by themselves, and frees the tasks that they have put off.
+    """
     with opened(Queue, url, table_prefix) as queue:
-        was_paused, workers = queue.unpause(name, by), [worker for worker in queue.workers() if worker.is_alive]
+        was_paused = queue.unpause(name, by)
     print(f"unpaused  {name!r}" if was_paused else f"{name!r} was not paused.")
-    for owner, own in ((worker.owner, own) for worker in workers for own in worker.pauses if own.queue == name):
-        note = f"Note: only a restart ends a worker's own pause early. {owner} is {pause_text(own)}"
-        print(wrapped(printable(note)), file=sys.stderr)

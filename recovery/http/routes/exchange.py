@@ -142,14 +142,15 @@ def _read_demand(item: dict[str, Any], context: Context) -> Demand:
     return Demand(**read_strictly(DEMAND_FIELDS, item, context))
 
 
-def _read_isolated(value: object, name: str, context: Context) -> tuple[str, ...]:
+def _read_queues(value: object, name: str, context: Context) -> tuple[str, ...]:
     return read_worked_queues(value, context) if checked_type(value, name, list) else ()
 
 
 UPDATES: Final = objects_field(routes.named("Update", fields_schema(UPDATE_FIELDS)), _read_update, UPDATES_MAX)
 DEMANDS: Final = objects_field(routes.named("Demand", fields_schema(DEMAND_FIELDS)), _read_demand, DEMANDS_MAX)
 COSTS: Final = objects_field(routes.named("RunCost", fields_schema(COST_FIELDS)), _read_cost, UPDATES_MAX)
-ISOLATED: Final = Field(list_of(KEY), _read_isolated).described("The queues to search for a task that must run alone.")
+ISOLATED: Final = Field(list_of(KEY), _read_queues).described("The queues to search for a task that must run alone.")
+PAUSED: Final = Field(list_of(KEY), _read_queues).described("The queues for which to return `unpauses`.")
 EXCHANGED: Final = routes.named(
     "Exchanged", object_of(schema_of(Exchanged, without="numbers")["properties"] | {"claims": list_of(ref("Claim"))})
 )
@@ -170,13 +171,16 @@ def exchange(
         bool, FLAG.described("true: claim a task that must run alone, instead of serving `demands`.")
     ] = False,
     costs: Annotated[Sequence[RunCost], COSTS] = (),
+    paused: Annotated[Sequence[str], PAUSED] = (),
 ) -> Response:
     """Renew claims, end attempts and claim tasks, in one transaction."""
     if len({update.claim.task_id for update in updates}) < len(updates):
         raise Problem(422, "updates must name each task only once.", "updates")
     checked_int(sum(demand.limit for demand in demands), "limit", 0, BATCH_MAX)
     owner = owner_prefix(context.access) + worker
-    answer = context.queue.runtime.exchange(Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs))
+    answer = context.queue.runtime.exchange(
+        Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused)
+    )
     for updated in answer.updated:
         if updated.state == LOST:  # The true reason says what has become of the task, and a claim can be guessed.
             updated.reason = "the task has ended, or another worker may have it"

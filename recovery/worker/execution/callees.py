@@ -28,6 +28,8 @@ class Callee:
         self.timeout_seconds = as_seconds(timeout_seconds if route.timeout_seconds is None else route.timeout_seconds)
         self.is_async = any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
         self.awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
+        self.is_program = getattr(self.handler, "runs_program", None) is True
+        """Whether it runs a program or an agent. Their attempts are costly, so a pause stops new tasks too."""
         self._function = function = route.function
         self.name = None if function is None else function.name
         """That of a task function."""

@@ -84,7 +84,7 @@ def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
         return Ending(Kind.LOST, None, error.reason)
     except Exception as error:  # noqa: BLE001 - whatever it is, the handler must not run
         cause = error if isinstance(error, RecoveryError) else handlers.origin(error)
-        return endings.of_error(attempt.claim, handlers.Postponed(f"{problem}: {cause}", began=False))
+        return endings.of_error(attempt.claim, handlers.WorkerProblem(f"{problem}: {cause}", began=False))
 
 
 def _lacks_own_attempts(attempt: Attempt) -> bool:

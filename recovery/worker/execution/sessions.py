@@ -268,4 +268,6 @@ def _checked_kind(session: Any, callee: Callee) -> Any:
 
 def _unusable(callee: Callee, problem: str) -> handlers.Postponed:
     """No task is at fault, so none loses an attempt."""
-    return handlers.Postponed(f"The session of {callee.name} cannot be used. {problem}", seconds=math.inf, began=False)
+    return handlers.WorkerProblem(
+        f"The session of {callee.name} cannot be used. {problem}", seconds=math.inf, began=False
+    )

@@ -1,0 +1,117 @@
+"""When a worker pauses a queue or a task function, and which tasks that holds back (clauses 4.16 and 4.17)."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+from recovery.model.messages import Claim
+
+TRIAL_SECONDS: Final = 60.0
+"""The time between two trials. A trial is a task that runs although a pause would hold it back."""
+PUT_OFF_SECONDS: Final = 5.0
+PUT_OFF_SECONDS_MAX: Final = 600.0
+"""The shortest and the longest delay for a task that the worker gives back without running it."""
+SPACING_SECONDS: Final = 0.05
+"""Retries that were put off become claimable this far apart, so that a new task never queues behind all of them."""
+
+
+@dataclass
+class Health:
+    """How the tasks of one queue, or of one task function, have fared in this worker. All times are monotonic."""
+
+    running: int = 0
+    failures: int = 0
+    """How many first attempts have failed in a row."""
+    is_failing: bool = False
+    """Whether those failures have caused a pause."""
+    holds_all: bool = False
+    """Whether that pause holds back first attempts too, and not only retries."""
+    trial_at: float = -math.inf
+    trial_id: str | None = None
+    """The task id of the retry that is running as a trial."""
+    last_return_at: float = -math.inf
+    """When the last retry that was put off becomes claimable."""
+    postponed_until: float = -math.inf
+    reason: str = ""
+    unpauses: int | None = None
+    """How often the queue had been unpaused when this pause began. None until an exchange has said so."""
+
+    def is_paused(self, now: float) -> bool:
+        """Whether any kind of task is held back."""
+        return self.is_failing or self.postponed_until > now
+
+    def stopped_until(self) -> float:
+        """Return the time before which no task may start."""
+        return max(self.postponed_until, self.trial_at if self.holds_all else -math.inf)
+
+    def delay_of_all(self, now: float) -> float:
+        """Return for how many seconds to put off any task, or 0 if tasks may start."""
+        if self.stopped_until() > now or (self.holds_all and self.running):
+            return within_put_off_limits(self.stopped_until() - now)
+        return 0.0
+
+    def admit_retry(self, claim: Claim, now: float) -> float:
+        """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off."""
+        is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
+        if not self.is_failing or self.holds_all or is_about_to_expire:
+            return 0.0
+        if now >= self.trial_at:
+            self.trial_id = claim.task_id
+            self.trial_at = now + TRIAL_SECONDS
+            return 0.0
+        return_at = self.trial_at
+        if self.trial_id is not None:  # The trial may succeed soon. The longer it has run, the less likely that is.
+            trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
+            return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
+        seconds = min(max(return_at, self.last_return_at + SPACING_SECONDS) - now, PUT_OFF_SECONDS_MAX)
+        self.last_return_at = now + seconds
+        return seconds
+
+    def end_trial(self, claim: Claim, now: float) -> bool:
+        """Return whether the attempt that has ended was the trial. Unless it counts as a failure, another may begin."""
+        if claim.task_id != self.trial_id:
+            return False
+        self.trial_id = None
+        self.trial_at = now
+        return True
+
+    def pause_for_failures(self, now: float, reason: str) -> None:
+        """Begin a pause, or extend it until the next trial."""
+        self._begin_pause(now, reason)
+        self.is_failing = True
+        self.trial_at = now + TRIAL_SECONDS
+
+    def postpone(self, now: float, seconds: float, reason: str) -> None:
+        """Let no task start for a time."""
+        self._begin_pause(now, reason)
+        self.postponed_until = now + seconds
+
+    def recover(self) -> bool:
+        """Forget all failures. Return whether they had caused a pause."""
+        was_failing = self.is_failing
+        self.failures = 0
+        self.is_failing = self.holds_all = False
+        self.trial_id = None
+        self.last_return_at = -math.inf
+        return was_failing
+
+    def end_if_unpaused(self, unpauses: int) -> bool:
+        """End the pause if the queue's count of `unpause` calls has risen since it began. Return whether it has."""
+        has_risen = self.unpauses is not None and unpauses > self.unpauses
+        self.unpauses = unpauses
+        if has_risen:
+            self.recover()
+            self.postponed_until = -math.inf
+        return has_risen
+
+    def _begin_pause(self, now: float, reason: str) -> None:
+        if not self.is_paused(now):
+            self.unpauses = None
+        self.reason = reason
+
+
+def within_put_off_limits(seconds: float) -> float:
+    """Return a delay that is neither too short nor too long for a task that is given back."""
+    return min(max(seconds, PUT_OFF_SECONDS), PUT_OFF_SECONDS_MAX)

@@ -1,0 +1,228 @@
+"""A pause holds back retries, and never a first attempt (clause 4.17)."""
+
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from queue import SimpleQueue
+
+import pytest
+
+from recovery import App, Backoff, Postponed
+from recovery.agents.command import CommandHandler
+from recovery.testing import sent
+from recovery.worker import Worker
+from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
+from tests.plugins.databases import only_sqlite
+from tests.plugins.seeds import new_seeds
+
+TICK_SECONDS = 5
+
+
+@pytest.fixture
+def shop(open_queue):
+    return open_queue(principal="shop", lease_seconds=3600)
+
+
+class Fleet:
+    """Real workers that take turns. An idle worker would advance the manual clock, so its turn ends there instead."""
+
+    def __init__(self, clock, workers, monkeypatch):
+        self.clock = clock
+        self._advance = type(clock).advance
+        self._workers = workers
+        self._idle = SimpleQueue()
+        self._turns = []
+        monkeypatch.setattr(type(clock), "advance", lambda *_: self._wait_for_turn())
+
+    def _wait_for_turn(self):
+        turn = threading.Event()
+        self._idle.put(turn)
+        turn.wait(60)
+
+    @contextmanager
+    def running(self):
+        with ThreadPoolExecutor(len(self._workers)) as threads:
+            runs = [threads.submit(worker.run) for worker in self._workers]
+            try:
+                self._turns = [self._idle.get(timeout=60) for _ in runs]
+                yield self
+            finally:
+                for worker in self._workers:
+                    worker.stop()
+                for turn in self._turns:
+                    turn.set()
+            for run in runs:
+                run.result()
+
+    def live(self, seconds=TICK_SECONDS):
+        """Let time pass. At each tick, another worker goes first."""
+        for _ in range(seconds // TICK_SECONDS):
+            self._advance(self.clock, TICK_SECONDS)
+            for index, turn in enumerate(self._turns):
+                turn.set()
+                self._turns[index] = self._idle.get(timeout=60)
+            self._turns.append(self._turns.pop(0))
+
+
+@pytest.fixture
+def start(shop, clock, monkeypatch):
+    with ExitStack() as stack:
+
+        def start(handler, count=1):
+            workers = [Worker(shop, handler, owner=f"w{number}") for number in range(count)]
+            return stack.enter_context(Fleet(clock, workers, monkeypatch).running())
+
+        yield start
+
+
+class Billing:
+    """A function or a handler that fails for bad records, and for all records while `error` is set."""
+
+    def __init__(self, queue, kind="function", slots=1):
+        self.queue = queue
+        self.error = None
+        self.first_started_at = {}
+        self.app = App()
+        backoff = Backoff(15, 4, 3600)
+        if kind == "function":
+            self.app.task(lambda claim, is_bad: self.bill(claim), name="bill", claim=True, backoff=backoff)
+            self.app.queue("default", slots=slots)
+        else:
+            self.app.handler("default", backoff=backoff, slots=slots)(lambda payload, claim: self.bill(claim))
+
+    def bill(self, claim):
+        self.first_started_at.setdefault(claim.task_id, self.queue.settings.clock.now)
+        if self.error or claim.payload["is_bad"]:
+            raise self.error or KeyError("no tax rate")
+
+    def send(self, count=1, *, is_bad=False, **options):
+        payload = {"recovery:function": "bill", "is_bad": is_bad}
+        return [self.queue.send("default", payload, **options).task_id for _ in range(count)]
+
+
+both_kinds = pytest.mark.parametrize("kind", ["function", "handler"])
+
+
+@pytest.mark.slow
+@both_kinds
+@pytest.mark.parametrize(("seed", "rounds"), [(0, 1), *new_seeds(1, 4)])
+@pytest.mark.parametrize("workers", [1, 3])
+def test_4_17_runs_of_bad_records_and_outages(shop, clock, start, kind, workers, seed, rounds):
+    chance = random.Random(f"{seed} {kind} {workers}")
+    billing = Billing(shop, kind, slots=chance.choice([1, 4]))
+    fleet = start(billing.app, workers)
+    for _ in range(rounds):
+        healthy = []
+        for _ in range(3):
+            billing.send(chance.randint(1, 12), is_bad=True)
+            fleet.live(chance.choice([0, 20, 100]))
+            healthy += billing.send(chance.randint(1, 3))
+            fleet.live()
+        assert {shop.task(task_id).state for task_id in healthy} == {"done"}
+        while shop.has_open():
+            billing.send()
+            fleet.live(20)
+
+        billing.error = ConnectionError
+        minutes = chance.randint(3, 6)
+        in_outage = []
+        for _ in range(workers):  # Each worker has to see the outage for itself.
+            in_outage += billing.send(chance.randint(6, 12))
+            fleet.live()
+        for _ in range(minutes):
+            in_outage += billing.send(chance.randint(0, 4))
+            fleet.live(60)
+        assert sum(shop.task(task_id).attempts - 1 for task_id in in_outage) <= workers * minutes
+        billing.error = None
+        fleet.live(60 + 4 * TICK_SECONDS)
+        assert not shop.has_open()
+    assert max(billing.first_started_at[task.task_id] - task.received_at for task in sent(shop)) <= TICK_SECONDS
+
+
+@both_kinds
+def test_4_17_a_retry_that_is_put_off_keeps_its_error_until_unpause_frees_it(shop, start, kind):
+    billing = Billing(shop, kind)
+    billing.error = ConnectionError("the mailbox is full")
+    task_ids = billing.send(8)
+    fleet = start(billing.app)
+    fleet.live(130)
+    assert sum(task.attempts for task in sent(shop)) == 8 + 2
+    assert shop.count_tasks(error="mailbox is full") == 8
+    sentences = {concern.kind: concern.sentence for concern in shop.overview().attention}
+    assert "mailbox is full" in sentences["retrying"]
+    assert "paused the retries" in sentences["function_paused"]
+    assert len([change for change in shop.explain(task_ids[-1]).timeline if "paused" in (change.reason or "")]) == 1
+    billing.error = None
+    assert shop.unpause("default")
+    fleet.live()
+    assert shop.count_tasks(state="pending") <= 1  # The last trial waits for its own backoff.
+
+
+@both_kinds
+def test_4_16_unpause_ends_a_postponement_whose_message_is_not_logged(shop, start, kind, caplog):
+    assert not shop.unpause("default")  # An earlier call ends no later pause.
+    billing = Billing(shop, kind)
+    billing.error = Postponed("key=4711", seconds=600)
+    billing.send(3)
+    fleet = start(billing.app)
+    billing.error = None
+    fleet.live(10)
+    assert shop.count_tasks(state="done") == 0
+    assert "key=4711" in sent(shop)[0].last_error
+    assert "Postponed at test_pauses.py" in caplog.text
+    assert "4711" not in caplog.text
+    assert shop.unpause("default")
+    fleet.live()
+    assert shop.count_tasks(state="done") == 3
+
+
+def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):
+    billing = Billing(shop)
+    billing.send(8, is_bad=True)
+    fleet = start(billing.app)
+    shop.limit("default", rate="1/minute")
+    fleet.live(20)
+    (healthy,) = billing.send()
+    fleet.live()
+    assert shop.task(healthy).state == "done"
+
+
+@only_sqlite
+def test_4_17_a_pause_lets_no_retry_expire(shop, start):
+    billing = Billing(shop)
+    billing.send(8, is_bad=True, expires_in=200)
+    start(billing.app).live(210)
+    assert {task.state for task in sent(shop)} == {"failed"}
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_4_17_the_pause_of_a_program_holds_back_new_tasks(shop, start, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    Billing(shop).send(8)
+    start(CommandHandler(shop, ["false"])).live(70)
+    assert sum(task.attempts for task in sent(shop)) == 5 + 1
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_4_17_unpause_reaches_a_worker_with_a_token(remote, queue):  # noqa: F811
+    def handler(payload, claim):
+        if claim.fence == 1:
+            raise Postponed(seconds=3600)
+
+    remote.send("code", {})
+    Worker(remote, handler, queues=["code"], report=lambda _: queue.unpause("code")).run(drain=True)
+    assert [task.state for task in sent(queue)] == ["done"]
+
+
+@pytest.mark.slow
+@only_sqlite
+def test_4_30_tasks_that_are_put_off_do_not_count(command):
+    source = "import recovery\nprint('imported')\napp = recovery.App()\napp.task(lambda: 7, name='export')\n"
+    (command.folder / "jobs.py").write_text(source)
+    for name in ["unknown"] * 4 + ["export"]:
+        command.run("send", "--as", "me", "--expires-in", "4s", "--payload", f'{{"recovery:function": "{name}"}}')
+    ran = command.run("work", "--app", "jobs:app", "--max-tasks", "2", "--drain")
+    assert (ran.out + ran.err).count("imported") == 1
