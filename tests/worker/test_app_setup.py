@@ -111,7 +111,7 @@ def test_4_21_the_reason_of_a_pause_is_reported_once(queue, caplog):
     task_ids = [queue.send(mail.message()).task_id for _ in range(3)]
     errors = [outcome.error for outcome in run_claimable(queue, app)]
     assert errors[1:] == ["function paused"] * 3
-    assert caplog.text.count("The mail server is down.") == 1
+    assert caplog.text.count("This worker pauses the function") == 1
     assert "paused the function 'mail'. The mail server is down." in str(queue.explain(task_ids[-1]))
 
 
