@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import time
 
 import psutil
 import pytest
@@ -12,6 +13,7 @@ SHARED = ("postgres", "pg_ctl")
 """A server may be started during one test, and used by the next. It stops by itself when this process ends."""
 HELPERS = ("--serve", "multiprocessing.resource_tracker", "multiprocessing.forkserver")
 """The same goes for these children of this process, but not for their forks."""
+EXEC_SECONDS = 2
 
 
 def pytest_configure():
@@ -36,6 +38,17 @@ def leftover(pid):
             return None
         if process.ppid() == os.getpid() and any(helper in word for helper in HELPERS for word in words):
             return None
-        if MARK in process.environ() or os.getpid() in (parent.pid for parent in process.parents()):
+        if MARK in environment_of(process) or os.getpid() in (parent.pid for parent in process.parents()):
             return process
     return None
+
+
+def environment_of(process):
+    """Wait for a process that is in the middle of `exec`, because Linux shows an empty environment meanwhile."""
+    until = time.monotonic() + EXEC_SECONDS
+    while True:
+        is_busy = process.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP)
+        environment = process.environ()
+        if environment or not is_busy or time.monotonic() > until:
+            return environment
+        time.sleep(0.001)

@@ -1,11 +1,14 @@
 """A test that hangs or fails holds up no other, and leaves no process behind."""
 
+import os
+import signal
 import subprocess
 import sys
 
 import pytest
 
 from tests.plugins.commands import wait_for
+from tests.plugins.leftovers import leftover
 from tests.plugins.processes import is_alive
 from tests.proof.environments import ROOT
 
@@ -41,3 +44,13 @@ def test_the_next_test_runs_and_nothing_is_left(tmp_path, monkeypatch):
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "2 failed, 1 passed, 1 error" in ran.stdout, ran.stdout + ran.stderr
     wait_for(lambda: not is_alive(int((tmp_path / "pid").read_text())))
+
+
+def test_an_orphan_is_found_while_it_starts_another_program():
+    """Each `env` replaces itself with the next, and Linux shows no environment for a moment each time."""
+    for _ in range(20):
+        pid = int(subprocess.check_output(["sh", "-c", f"{'env ' * 100} sleep 600 > /dev/null 2>&1 & echo $!"]))
+        try:
+            assert all(leftover(pid) for _ in range(20))
+        finally:
+            os.kill(pid, signal.SIGKILL)
