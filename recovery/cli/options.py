@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import sqlite3
@@ -16,7 +17,7 @@ import typer
 
 from recovery import Busy, Explanation, Misconfigured, NotFound, Queue, Receiver, SchemaMismatch, Unavailable
 from recovery.cli.output.terminal import print_error
-from recovery.model.durations import parse_span
+from recovery.model.durations import parse_duration
 from recovery.model.encoding.canonical import REPLY_PREFIX, reply_id
 from recovery.model.labels import logged_name
 from recovery.model.options import OPTIONS
@@ -229,14 +230,17 @@ def message_name(queue: Queue, task_id: str) -> str:
     return logged_name(task) if task else in_quotes(task_id)
 
 
-def age(text: str) -> float:
-    """Return the seconds of `30s`, `5m`, `2h`, `1d` or `1w`."""
-    seconds = parse_span(text)
-    if seconds is None:
-        raise typer.BadParameter("Write a time like 30s, 5m, 1h30m, 2d or 1w.")
-    return seconds
+def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
+    """Return the parser for a flag that takes a time. Its result, its limits and a plain number are in `unit`."""
 
+    def parse(text: str) -> float:
+        try:
+            number = parse_duration(str(text), unit)  # A default arrives as a number.
+        except ValueError as error:
+            raise typer.BadParameter(str(error)) from None
+        if not low <= number <= high:
+            limit = f"at least {low:g}" if number < low else f"at most {high:g}"
+            raise typer.BadParameter(f"Write a time of {limit} {unit}.")
+        return number
 
-def seconds_or_age(text: str) -> float:
-    """The same, but a number without a unit is seconds."""
-    return age(f"{text}s" if text[-1:].isdigit() else text)
+    return parse

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import re
+from contextlib import suppress
 from fractions import Fraction
 from typing import Final
 
@@ -17,6 +19,24 @@ UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for na
 """The units of durations and of rates, in lower case."""
 NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]{1,20})?"
 _SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
+AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. Add one, as in 1h30m."
+
+
+def parse_duration(text: str, unit: str = "seconds") -> float:
+    """Return a duration such as `1h30m` in this unit, which is also that of a plain number. Raises ValueError."""
+    if (seconds := exact_span(text)) is not None:
+        return float(seconds / UNIT_SECONDS[unit])
+    with suppress(ValueError):
+        if not math.isnan(number := float(text)):
+            return number
+    if is_ambiguous(text):
+        raise ValueError(AMBIGUOUS)
+    raise ValueError(f"Write a time like 30s, 5m, 1h30m, 2d or 1w, or a number of {unit}.")
+
+
+def is_ambiguous(text: str) -> bool:
+    """Whether a text is a duration whose last number has no unit, such as `1h30`."""
+    return parse_span(text) is None and parse_span(text.rstrip("0123456789. ")) is not None
 
 
 def parse_span(text: str) -> float | None:

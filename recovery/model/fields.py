@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.durations import parse_span
+from recovery.model.durations import AMBIGUOUS, is_ambiguous, parse_span
 from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_seconds, checked_text, checked_time
 
 
@@ -83,4 +83,6 @@ def parse_time(text: str, name: str) -> float:
         return float(text)
     with suppress(ValueError, OverflowError, OSError):
         return datetime.fromisoformat(text).timestamp()
+    if is_ambiguous(text):
+        raise InvalidEnvelope(f"{name}: {AMBIGUOUS}", field=name)
     raise InvalidEnvelope(f"Write {name} as an age like 30s, 5m, 2h, 1d or 1w, or like 2026-01-31T14:00.", field=name)

@@ -48,3 +48,49 @@ def test_2_18_durations(command, text, seconds):
     with Queue.open(command.url) as queue:
         assert [round(task.available_at - task.received_at) for task in queue.tasks()] == [seconds] * (not ran.code)
     assert bool(ran.code) == (seconds is None)
+
+
+FLAGS = [
+    "send --as me Go. --delay",
+    "send --as me Go. --expires-in",
+    "retry nothing --expires-in",
+    "token create shop --send mail --expires",
+    "schedule add a --expires-in",
+    "webhook create a --expires-in",
+    "wait nothing --timeout",
+    "watch --every",
+    "purge --days",
+    "torture --minutes",
+    "list --since",
+    "work --timeout",
+    "work --grace",
+    "work --lease-seconds",
+    "work --approval-valid",
+    "work --retention",
+    "serve --lease-seconds",
+    "bench steady --minutes",
+]
+
+
+@on_sqlite
+@pytest.mark.parametrize("words", FLAGS)
+def test_2_18_a_last_number_without_a_unit_is_ambiguous(command, words):
+    ran = command.run(*words.split(), "1h30")
+    assert (ran.code, "ambiguous" in ran.err, words.split()[-1] in ran.err) == (2, True, True), ran
+
+
+@on_sqlite
+@pytest.mark.parametrize("text", ["90", "9e1", "90.", "1m30s"])
+def test_2_18_a_flag_takes_seconds_or_a_duration(command, text):
+    flags = [f"--{name}={text}" for name in ("timeout", "grace", "lease-seconds", "approval-valid")]
+    ran = command.work("ok", "--approval", "boss", "--as", "me", "--check-options", *flags)
+    assert ran.code == 0, ran
+    command.run("send", "--as", "me", "--delay", text, "Go.")
+    with Queue.open(command.url) as queue:
+        assert [round(task.available_at - task.received_at) for task in queue.tasks()] == [90]
+
+
+@on_sqlite
+def test_2_18_a_flag_keeps_its_unit_and_its_limits(command):
+    assert [command.run("purge", "--days", text).code for text in ("3", "72h", "2", "71h", "nan")] == [0, 0, 2, 2, 2]
+    assert [command.work("ok", "--check-options", "--timeout", text).code for text in ("inf", "0s")] == [0, 2]

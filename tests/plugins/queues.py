@@ -25,6 +25,7 @@ from recovery import (
     open_engine,
 )
 from recovery.storage.backends import parse_url
+from recovery.storage.settings import is_switched_on
 
 AUTH = AuthContext("agent-a")
 AUTH_B = AuthContext("agent-b")
@@ -113,7 +114,7 @@ def queue(request: pytest.FixtureRequest, database_url: str, clock: ManualClock)
     settings = {**SETTINGS, "clock": clock}
     if getattr(request, "param", "sync") == "sync":
         with Queue.open(database_url, **settings) as opened:
-            if os.environ.get(REPOSITORIES_VARIABLE):
+            if is_switched_on(REPOSITORIES_VARIABLE):
                 through_repositories(opened, request.getfixturevalue("plain_engine"))
             yield opened
         return

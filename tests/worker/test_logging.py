@@ -127,3 +127,11 @@ def test_an_import_error_is_shown_whole_on_request(command, words):
     brief = command.run(*words, "--app", "shop:app")
     assert ("RECOVERY_TRACEBACK=1" in brief.err + brief.out, "SHOP_HOST" in brief.err + brief.out) == (True, False)
     assert "KeyError: 'SHOP_HOST'" in command.run(*words, "--app", "shop:app", RECOVERY_TRACEBACK="1").err
+
+
+@on_sqlite
+@pytest.mark.parametrize("off", ["0", "false", " False ", "no", "off", ""])
+def test_a_variable_that_is_off_shows_no_traceback(command, off):
+    (command.folder / "shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
+    ran = command.run("doctor", "--app", "shop:app", RECOVERY_TRACEBACK=off)
+    assert "SHOP_HOST" not in ran.err + ran.out

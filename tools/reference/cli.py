@@ -16,7 +16,11 @@ PAGE = ROOT / "docs/reference/cli.md"
 INTRODUCTION = """# Command reference
 
 `make reference` generates this page from the help of `recovery`. A command exits with 1 if something was refused, and
-with 2 if the database or an option cannot be used."""
+with 2 if the database or an option cannot be used.
+
+A `TIME` is a number of seconds, or a duration such as `30s`, `5m`, `1h30m`, `2d` or `1w`. Filters such as `--since`
+take a duration, a date or Unix time. A variable such as `RECOVERY_TRACEBACK` is off if it is `0`, `false`, `no` or
+`off`."""
 SHARED = ("--url", "--table-prefix", "--schema", "--json")
 """Options that most commands take, and that the page describes once."""
 Options = dict[str, tuple[str, str]]

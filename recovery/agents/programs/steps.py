@@ -25,7 +25,7 @@ from recovery.agents.programs import step_commands
 from recovery.agents.programs.runs import POLL_SECONDS, tail
 from recovery.errors import CallFailed, Misconfigured
 from recovery.handlers import Failed, WorkerProblem
-from recovery.model.durations import parse_span
+from recovery.model.durations import parse_duration
 from recovery.model.encoding.conversion import result_as_text
 from recovery.model.messages import Message
 from recovery.model.validation import KEY_BYTES_MAX
@@ -209,7 +209,7 @@ def _finished(future: Future[Any]) -> Iterator[None]:
 
 
 def _seconds(span: str) -> float:
-    seconds = parse_span(f"{span}s" if span[-1:].isdigit() else span)
-    if seconds is None:
-        raise Failed("a step was refused: write a time as seconds, or like 30s, 5m, 2h, 1d or 1w", retryable=False)
-    return seconds
+    try:
+        return parse_duration(span)
+    except ValueError as error:
+        raise Failed(f"a step was refused: {error}", retryable=False) from None

@@ -24,10 +24,10 @@ from recovery.cli.options import (
     Url,
     UrlOrService,
     Why,
+    duration,
     explained,
     message_name,
     opened,
-    seconds_or_age,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, wrapped
@@ -45,9 +45,10 @@ Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. I
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the number of matches, and change nothing.")]
 FromStart = Annotated[bool, typer.Option("--from-start", help="Repeat all steps, and discard the checkpoint.")]
 ExpiresIn = Annotated[
-    str | None,
+    float | None,
     typer.Option(
         metavar="TIME",
+        parser=duration(),
         help="Time until the retry expires, in seconds or like 30d.  [default: 7d, or as long as the original had]",
     ),
 ]
@@ -85,9 +86,7 @@ def retry(
     """
     if (task_id is None) == (wanted.state is None):
         raise typer.BadParameter("Name one task, or select tasks with --state.")
-    options: dict[str, Any] = {"from_start": from_start, "expires_in": None, "budget_usd": budget_usd}
-    if expires_in is not None:
-        options["expires_in"] = seconds_or_age(expires_in)
+    options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with opened(Queue, url, table_prefix) as queue:
         if task_id is not None:
             story = explained(queue, task_id)

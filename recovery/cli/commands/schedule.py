@@ -15,7 +15,19 @@ from recovery import InvalidEnvelope, Message, PayloadCollision, Queue, Schedule
 from recovery.cli.command import DatabaseCommand, Options, OptionsCommand
 from recovery.cli.input.limits import AttemptsMax, check_settings, chosen
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
-from recovery.cli.options import AsJson, BudgetUsd, By, Check, Schema, TablePrefix, Title, Url, Why, age, opened
+from recovery.cli.options import (
+    AsJson,
+    BudgetUsd,
+    By,
+    Check,
+    Schema,
+    TablePrefix,
+    Title,
+    Url,
+    Why,
+    duration,
+    opened,
+)
 from recovery.cli.output.terminal import LABEL_CELLS, print_error, wrapped
 from recovery.model.cron import Cron, checked_zone
 from recovery.model.encoding.display import one_line
@@ -44,7 +56,9 @@ Missed = Annotated[
 Overlap = Annotated[bool, typer.Option("--overlap", help="Send even if the previous task is still open.")]
 Priority = Annotated[int, typer.Option(metavar="NUMBER", help="From 0 to 9. Higher priorities run first.")]
 Attempts = Annotated[int, typer.Option(metavar="NUMBER", help="The maximum number of attempts per task.")]
-ExpiresIn = Annotated[float, typer.Option(metavar="TIME", parser=age, help="Time until each task expires, like 12h.")]
+ExpiresIn = Annotated[
+    float, typer.Option(metavar="TIME", parser=duration(), help="Time until each task expires, like 12h.")
+]
 ReplyTo = Annotated[
     str | None, typer.Option(metavar="NAME", help="The recipient of the replies.  [default: the sender]")
 ]

@@ -36,9 +36,9 @@ from recovery.cli.options import (
     TablePrefix,
     Title,
     UrlOrService,
+    duration,
     explained,
     opened,
-    seconds_or_age,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, print_error
@@ -89,7 +89,7 @@ Priority = Annotated[
 Delay = Annotated[
     float | None,
     typer.Option(
-        metavar="TIME", parser=seconds_or_age, help="Delay the task by this many seconds, or by a duration like 10m."
+        metavar="TIME", parser=duration(), help="Delay the task by this many seconds, or by a duration like 10m."
     ),
 ]
 RunAt = Annotated[
@@ -102,7 +102,7 @@ ExpiresIn = Annotated[
     float | None,
     typer.Option(
         metavar="TIME",
-        parser=seconds_or_age,
+        parser=duration(),
         help="Expire the task this long after its start time, like 12h.  [default: 7d]",
     ),
 ]

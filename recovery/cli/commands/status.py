@@ -13,7 +13,7 @@ import typer
 
 from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
-from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, opened, shown
+from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, duration, opened, shown
 from recovery.cli.output.terminal import clock_time, cut, table, wrapped
 from recovery.model.durations import ago, span
 from recovery.model.encoding.display import one_line, printable
@@ -48,7 +48,7 @@ def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", a
 def watch(
     *,
     every: Annotated[
-        float, typer.Option("--every", min=0.1, max=86_400, metavar="SECONDS", help="The refresh interval.")
+        float, typer.Option("--every", metavar="TIME", parser=duration(0.1, 86_400), help="The refresh interval.")
     ] = 2.0,
     url: Url,
     table_prefix: TablePrefix = "",

@@ -15,7 +15,16 @@ from recovery import (
     Queue,
     Task,
 )
-from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, UrlOrService, call_with_retry, explained, opened
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    TablePrefix,
+    UrlOrService,
+    call_with_retry,
+    duration,
+    explained,
+    opened,
+)
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.conversion import result_as_text
 from recovery.model.encoding.display import harmless, one_line, printable
@@ -28,7 +37,9 @@ from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
 """When to say what a task still waits for."""
-Timeout = Annotated[float, typer.Option(min=0, metavar="SECONDS", help="Stop waiting after this many seconds.")]
+Timeout = Annotated[
+    float, typer.Option(metavar="TIME", parser=duration(), help="Stop waiting after this long, like 10m.")
+]
 
 
 def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from recovery.cli.input.mistakes import Mistakes
-from recovery.cli.options import age
+from recovery.cli.options import duration
 from recovery.storage.settings import RETENTION_SECONDS_MIN, WEEK_SECONDS, Settings
 
 
@@ -26,7 +26,7 @@ AttemptsMax = Annotated[int | None, _limit("The highest max_attempts that a mess
 
 
 def _retention_seconds(text: str) -> float:
-    seconds = age(text)
+    seconds = duration()(text)
     if not RETENTION_SECONDS_MIN <= seconds <= 100_000 * WEEK_SECONDS:
         raise typer.BadParameter("Write a time from 3d to 100000w, like 90d.")
     return seconds

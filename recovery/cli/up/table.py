@@ -10,7 +10,6 @@ import json
 import os
 import re
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from functools import cache
 from typing import Any, Final, TypeVar
 
@@ -129,13 +128,4 @@ def _text(value: Any, metavar: str | None) -> str:
         raise ValueError("It must be one string or number.")
     if "\0" in str(value):
         raise ValueError("It must not contain a NUL character.")
-    if metavar == "SECONDS" and not _is_number(value):
-        raise ValueError("It must be a number of seconds, like 600.")
     return os.path.expanduser(str(value)) if metavar in PATHS else str(value)  # noqa: PTH111 - a Path can raise
-
-
-def _is_number(value: str | float) -> bool:
-    with suppress(ValueError):
-        float(str(value))
-        return True
-    return False

@@ -27,7 +27,7 @@ def test_from_add_to_remove(command):
 
 
 def test_mistakes(command):
-    for option, value in (("cron", "0 25 * * *"), ("payload", "{"), ("zone", "Mars"), ("expires-in", "5")):
+    for option, value in (("cron", "0 25 * * *"), ("payload", "{"), ("zone", "Mars"), ("expires-in", "1h30")):
         ran = command.run(*ADD, f"--{option}", value)
         assert (ran.code, option in ran.err) == (2, True)
     assert command.run("schedule", "list").out == "There are no schedules.\n"

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from recovery.cli.commands.evaluation.bench import benchmarks_module
-from recovery.cli.options import AsJson
+from recovery.cli.options import AsJson, duration
 
 MINUTES_MAX: Final = 24 * 60
 
@@ -28,7 +28,9 @@ Image = Annotated[
 FullDisk = Annotated[
     bool, typer.Option("--full-disk", help="Put SQLite on a small disk, and fill it from time to time. Requires root.")
 ]
-Minutes = Annotated[float, typer.Option(metavar="NUMBER", help="How long to inject faults.")]
+Minutes = Annotated[
+    float, typer.Option(metavar="NUMBER", parser=duration(unit="minutes"), help="How long to inject faults.")
+]
 Seed = Annotated[
     int | None, typer.Option(metavar="NUMBER", help="The random seed. The same seed plans the same faults.")
 ]

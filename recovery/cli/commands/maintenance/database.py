@@ -13,7 +13,7 @@ import recovery
 from recovery import Queue
 from recovery.cli.commands.maintenance.doctor import doctor as doctor  # Earlier releases had it here.
 from recovery.cli.commands.service.tokens import token_lines
-from recovery.cli.options import AsJson, TablePrefix, Url, opened, shown
+from recovery.cli.options import AsJson, TablePrefix, Url, duration, opened, shown
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import printable
@@ -55,7 +55,12 @@ def purge(
     *,
     days: Annotated[
         float,
-        typer.Option("--days", min=3, metavar="NUMBER", help="Delete tasks that ended more than this many days ago."),
+        typer.Option(
+            "--days",
+            metavar="NUMBER",
+            parser=duration(3, unit="days"),
+            help="Delete tasks that ended more than this many days ago. The minimum is 3.",
+        ),
     ] = RETENTION_SECONDS / DAY_SECONDS,
     url: Url,
     table_prefix: TablePrefix = "",

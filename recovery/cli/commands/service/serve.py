@@ -20,6 +20,7 @@ from recovery.cli.options import (
     Schema,
     TablePrefix,
     Url,
+    duration,
     open_with_retry,
     shown,
 )
@@ -44,7 +45,9 @@ AllowHost = Annotated[
     ),
 ]
 Port = Annotated[int, typer.Option(min=1, max=65535, metavar="NUMBER", help="The port to listen on.")]
-LeaseSeconds = Annotated[float, typer.Option(metavar="SECONDS", help="How long a claim lasts without renewal.")]
+LeaseSeconds = Annotated[
+    float, typer.Option(metavar="TIME", parser=duration(), help="How long a claim lasts without renewal.")
+]
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

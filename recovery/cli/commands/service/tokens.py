@@ -11,7 +11,7 @@ import typer
 
 from recovery import Access, Queue
 from recovery.cli.command import SchemaCommand
-from recovery.cli.options import AsJson, Rate, TablePrefix, Url, age, opened
+from recovery.cli.options import AsJson, Rate, TablePrefix, Url, duration, opened
 from recovery.cli.output.terminal import clock_time, table
 
 Names = Annotated[list[str] | None, typer.Option(metavar="QUEUE", help="Can be repeated.")]
@@ -32,7 +32,13 @@ def create(
         bool, typer.Option("--answer", help="Allow answering questions. Cannot be combined with --work.")
     ] = False,
     expires: Annotated[
-        str | None, typer.Option("--expires", metavar="TIME", help="Time until the token expires, like 12h or 30d.")
+        float | None,
+        typer.Option(
+            "--expires",
+            metavar="TIME",
+            parser=lambda text: duration()(text) if text else None,
+            help="Time until the token expires, like 12h or 30d.",
+        ),
     ] = None,
     rate: Rate = None,
     url: Url,
@@ -47,7 +53,7 @@ def create(
         raise typer.BadParameter("Give the token a permission: --send QUEUE, --work QUEUE, --answer or --operate.")
     rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer, "rate": rate}
     with opened(Queue, url, table_prefix) as queue:
-        print(queue.create_token(name, operates=operate, expires_in=age(expires) if expires else None, **rights))
+        print(queue.create_token(name, operates=operate, expires_in=expires, **rights))
 
 
 @tokens.command("list", cls=SchemaCommand)

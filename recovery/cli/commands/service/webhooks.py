@@ -14,7 +14,7 @@ from recovery import Queue, Webhook
 from recovery.cli.command import DatabaseCommand, Options, OptionsCommand
 from recovery.cli.input.files import read_secret
 from recovery.cli.input.mistakes import Mistakes, OptionError
-from recovery.cli.options import AsJson, BudgetUsd, Rate, Schema, TablePrefix, Url, age, opened
+from recovery.cli.options import AsJson, BudgetUsd, Rate, Schema, TablePrefix, Url, duration, opened
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
 from recovery.model.durations import ago
@@ -56,7 +56,7 @@ Emit = Annotated[
 ]
 ExpiresIn = Annotated[
     float | None,
-    typer.Option(metavar="TIME", parser=age, help="Time until each task expires, like 30d.  [default: 7d]"),
+    typer.Option(metavar="TIME", parser=duration(), help="Time until each task expires, like 30d.  [default: 7d]"),
 ]
 SecretFile = Annotated[
     str | None,
