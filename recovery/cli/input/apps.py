@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Any, Final, NamedTuple
 
@@ -19,12 +19,15 @@ from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
-from recovery.storage.settings import SCHEMA_VARIABLE, hide_urls, is_service
+from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, data_folder, hide_urls, is_service
 from recovery.worker.loop import logger
 from recovery.worker.pool.processes import Note
 
 WAIT_SECONDS: Final = 0.05
 PLACE_BYTES: Final = 1_000_000
+SAME_URL_REMEDY: Final = "Give it the same URL, or leave out --url and RECOVERY_URL."
+TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
+"""The settings that choose the tables in a database, and what overrides each."""
 
 
 class Place(NamedTuple):
@@ -54,7 +57,10 @@ class ServedApp:
         self._note = Note(PLACE_BYTES)
         self._app: App | None = None
         self._place: Place | None = None
-        self._urls_to_compare: list[str] = []
+        self._shell_url = os.environ.get("RECOVERY_URL", "").strip()
+        self._must_compare = False
+        self._session_urls: list[str] = []
+        self._sending_url: str | None = None
         self._until_exit = ExitStack()
 
     def load(self, is_first: bool = False) -> App:
@@ -63,13 +69,17 @@ class ServedApp:
             return self._app
         self._app = app = load_app(self._name)
         if self._place is not None:
+            hide_urls(self._place.url)
             return app
-        session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
-        place = self._place_of(app, session_urls)
+        # The import may have loaded these from a file, and the other processes need them too.
+        variables = {name: os.environ[name] for name in (*SECRET_VARIABLES, SCHEMA_VARIABLE) if name in os.environ}
+        self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
+        self._sending_url = self._url_of_senders(app)
+        place = self._place_of(app)
         self._move_to(place)
-        if is_first and (data := pickle.dumps(place)) != self._note.read():
+        if is_first and (data := pickle.dumps((place, variables))) != self._note.read():
             self._note.write(data)
-            self._urls_to_compare = [url for url in session_urls if url != place.url]
+            self._must_compare = True
             if not self._is_url_named and place.url == self._flags.url:
                 note_local_file()
             self._on_start(place.url)
@@ -79,19 +89,55 @@ class ServedApp:
         """Open the worker's queue. A process that has not imported the App waits until the first one has."""
         while self._place is None:
             if data := self._note.read():
-                self._move_to(pickle.loads(data))
+                place, variables = pickle.loads(data)
+                os.environ.update(variables)
+                self._move_to(place)
             else:
                 time.sleep(WAIT_SECONDS)
         queue = open_with_retry(Queue, self._place.url, **self._place.settings)
-        while self._urls_to_compare and not queue.runtime.is_service:
-            if _is_elsewhere(url := self._urls_to_compare.pop(), queue):
-                logger.warning(
-                    "Warning: The App's sessions are on another database (%s) than this worker (%s), so it cannot run "
-                    "functions with session=True. Give it the same URL, or leave out --url and RECOVERY_URL.",
-                    shown(url),
-                    shown(self._place.url),
-                )
+        if self._must_compare and self._app is not None:
+            self._must_compare = False
+            for difference in self._differences(self._app, queue, self._place.url):
+                logger.warning("Warning: %s", difference)
         return queue
+
+    def _differences(self, app: App, queue: Queue, served_url: str) -> Iterator[str]:
+        """Yield a sentence for each way in which the worker's tables are not those of its App."""
+        if queue.runtime.is_service:  # Nothing tells which database is behind a service.
+            return
+        for url in self._session_urls:
+            if url != served_url and _is_elsewhere(url, queue, if_unknown=False):  # The first task checks them again.
+                yield (
+                    f"The App's sessions are on another database ({shown(url)}) than this worker "
+                    f"({shown(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
+                )
+        url = self._sending_url or served_url
+        is_comparable = url not in (served_url, *self._session_urls) and not is_service(url)
+        if is_comparable and _is_elsewhere(url, queue, if_unknown=True):
+            yield (
+                f"The App sends its tasks to {shown(url)}, but this worker serves {shown(served_url)}. "
+                f"{SAME_URL_REMEDY}"
+            )
+        for name, flags in TABLE_SETTINGS.items():
+            own = app.database.settings.get(name)
+            served = getattr(queue.settings, name)
+            if served and own not in (None, served):
+                yield (
+                    f"The App has {name}={own!r}, but this worker uses {served!r}. "
+                    f"To serve the App's tables, leave out {flags}."
+                )
+
+    def _url_of_senders(self, app: App) -> str | None:
+        """Return where the App would send outside a worker, or None if it could not send there."""
+        if app.database.url is not None:
+            return _text(app.database.url)
+        if not app.database.settings.get("principal"):
+            return None
+        if app.session is not None:
+            return _url_of_sessions(app, app.session)
+        file = data_folder() / "recovery.db"
+        # Like `load_dotenv`, prefer the shell's variable, which was hidden from the import.
+        return self._shell_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _factories(self, app: App) -> list[SessionFactory]:
         """Return the factories of the functions with `session=True` that this worker serves."""
@@ -100,13 +146,13 @@ class ServedApp:
         factories = (app.session if route.session is True else route.session for route in functions)
         return list(dict.fromkeys(factory for factory in factories if callable(factory)))
 
-    def _place_of(self, app: App, session_urls: Sequence[str]) -> Place:
+    def _place_of(self, app: App) -> Place:
         url, settings = self._flags.url if self._is_url_named else None, dict(app.database.settings)
         if url is None and app.database.url is not None:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:
-            url = _text(url_of_engine(_engine_in_contexts(app, app.session)))
-        url = url or next(iter(session_urls), self._flags.url)
+            url = self._sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)))
+        url = url or next(iter(self._session_urls), None) or loaded_url() or self._flags.url
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
         flags = {name: value for name, value in self._flags.settings.items() if value not in (None, "")}
@@ -122,6 +168,11 @@ class ServedApp:
             options["url"] = suggested_url()
         self._until_exit.enter_context(suggesting(options))
         hide_urls(place.url)
+
+
+def loaded_url() -> str:
+    """Return the RECOVERY_URL that the user's code has set since `hide_urls`, as with `load_dotenv()`, if any."""
+    return os.environ.get("RECOVERY_URL", "").strip()
 
 
 def load_app(name: str) -> App:
@@ -157,15 +208,15 @@ def _engine_in_contexts(app: App, factory: SessionFactory) -> sa.Engine:
         return engine_of(factory)
 
 
-def _is_elsewhere(url: str, queue: Queue) -> bool:
-    """Two URLs can lead to one database. If that cannot be told now, the first task checks it."""
+def _is_elsewhere(url: str, queue: Queue, *, if_unknown: bool) -> bool:
+    """Two URLs can lead to one database. Return `if_unknown` if this one cannot be reached."""
     try:
         with Queue.open(url, lazy=True) as other, other.engine.begin() as connection:
             return not is_same_database(connection, database_runtime(queue).transactions)
     except (SchemaMismatch, Misconfigured):  # A file that does not exist, or a database in memory.
         return True
     except (RecoveryError, sa.exc.SQLAlchemyError):
-        return False
+        return if_unknown
 
 
 def _text(url: sa.URL) -> str:
