@@ -25,7 +25,7 @@ from typing import (
 
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, with_unpacked_keywords
 from recovery.model.encoding.comparison import Loss
 from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name
 from recovery.model.encoding.values import plain_argument
@@ -232,7 +232,7 @@ class TaskFunction(Generic[C, P, R]):
 
     @cached_property
     def _signature(self) -> inspect.Signature:
-        signature = signature_of(self.function)
+        signature = with_unpacked_keywords(signature_of(self.function), self.function)
         return signature.replace(parameters=list(signature.parameters.values())[self._filled_count :])
 
     @cached_property

@@ -10,7 +10,7 @@ from datetime import date, datetime
 from functools import lru_cache, reduce
 from operator import or_
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Final, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from recovery.errors import Misconfigured
 from recovery.model.encoding.aliases import has_aliases, with_input_names
@@ -19,6 +19,9 @@ from recovery.model.encoding.comparison import field_names, first_difference
 
 PROBLEMS_MAX: Final = 10
 _UNKNOWN_PARTS: Final = ("extra_forbidden", "unexpected_keyword_argument", "enum")
+_UNPACK_REMEDY: Final = (
+    ". Unpack needs a TypedDict whose keys can be names of parameters, and whose types are imported at module level."
+)
 _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
     str: (str,),
     int: (int,),
@@ -128,6 +131,54 @@ def evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
     except (NameError, AttributeError) as error:
         name = getattr(annotation, "__forward_arg__", annotation)
         raise Misconfigured(f"The type {name} is unknown. Import it at module level.") from error
+
+
+def with_unpacked_keywords(signature: inspect.Signature, function: Callable[..., Any]) -> inspect.Signature:
+    """Replace `**keywords: Unpack[SomeTypedDict]` with a parameter for each key. Raises Misconfigured."""
+    parameters = list(signature.parameters.values())
+    if not parameters or (last := parameters.pop()).kind is not inspect.Parameter.VAR_KEYWORD:
+        return signature
+    try:
+        annotation = evaluated(last.annotation, function)
+        if _form_name(annotation) != "Unpack":
+            return signature
+        return signature.replace(parameters=parameters + _keys_as_parameters(get_args(annotation)[0]))
+    except (Misconfigured, NameError, AttributeError, ValueError) as error:
+        remedy = "" if isinstance(error, Misconfigured) else _UNPACK_REMEDY
+        name = getattr(function, "__name__", "a task function")
+        raise Misconfigured(f"The parameter {last.name} of {name}: {error}{remedy}") from error
+
+
+def _keys_as_parameters(annotation: Any) -> list[inspect.Parameter]:
+    typed_dict = get_origin(annotation) or annotation
+    required_keys = typed_dict.__required_keys__
+    variables = dict(zip(getattr(typed_dict, "__parameters__", ()), get_args(annotation), strict=False))
+    parameters = []
+    for name, hint in get_type_hints(typed_dict, include_extras=True).items():
+        kind, qualifiers = _without_qualifiers(hint)
+        if isinstance(kind, TypeVar):
+            kind = variables.get(kind, Any)
+        elif get_origin(kind) and getattr(kind, "__parameters__", ()):
+            kind = kind[tuple(variables.get(variable, Any) for variable in kind.__parameters__)]
+        # With postponed annotations, `__required_keys__` overlooks the qualifiers.
+        is_required = "Required" in qualifiers or (name in required_keys and "NotRequired" not in qualifiers)
+        default = inspect.Parameter.empty if is_required else ...
+        parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind))
+    return parameters
+
+
+def _without_qualifiers(hint: Any) -> tuple[Any, set[str]]:
+    """Split the annotation of a TypedDict's key into its type, and names such as `NotRequired`."""
+    if (form := _form_name(hint)) not in ("Required", "NotRequired", "ReadOnly", "Annotated"):
+        return hint, set()
+    inner, *metadata = get_args(hint)
+    kind, qualifiers = _without_qualifiers(inner)
+    return (Annotated[kind, *metadata], qualifiers) if metadata else (kind, qualifiers | {form})
+
+
+def _form_name(annotation: Any) -> str:
+    """Return `Unpack` for `Unpack[…]`, for example, whether it comes from typing or from typing_extensions."""
+    return getattr(get_origin(annotation), "__name__", "")
 
 
 def type_name(annotation: Any) -> str:
