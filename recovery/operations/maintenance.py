@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import tempfile
 import time
@@ -49,13 +50,29 @@ def purge(transactions: Transactions, settings: Settings, report: Callable[[int]
     return deleted
 
 
+def purge_briefly(transactions: Transactions, settings: Settings, seconds: float) -> bool:
+    """Purge for about this long at most. Return False if that was not enough."""
+    until = time.monotonic() + seconds
+    purge_tasks(transactions, settings, lambda _: None, yields=True, until=until)
+    purge_receipts_and_workers(transactions, settings, until=until)
+    return time.monotonic() < until
+
+
 def purge_tasks(
-    transactions: Transactions, settings: Settings, report: Callable[[int], object], *, yields: bool = False
+    transactions: Transactions,
+    settings: Settings,
+    report: Callable[[int], object],
+    *,
+    yields: bool = False,
+    until: float = math.inf,
 ) -> int:
-    """Delete old tasks, and return their number. If it `yields`, it stops when another process is doing the same."""
+    """Delete old tasks, and return their number. If it `yields`, it stops when another process is doing the same.
+
+    `until` is when to stop in any case, by the monotonic clock.
+    """
     deleted = 0
     after: int | None = 0
-    while after is not None:
+    while after is not None and time.monotonic() < until:
         purged, seconds = _timed(transactions, settings, RetentionRepository.delete_after, after)
         deleted += purged.deleted
         report(deleted)
@@ -65,10 +82,10 @@ def purge_tasks(
     return deleted
 
 
-def purge_receipts_and_workers(transactions: Transactions, settings: Settings) -> None:
+def purge_receipts_and_workers(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> None:
     """Delete old receipts, which reads all of them, and forget old workers."""
     last: str | None = ""
-    while last is not None:
+    while last is not None and time.monotonic() < until:
         last, seconds = _timed(transactions, settings, RetentionRepository.delete_receipts_after, last)
         if last is not None:
             time.sleep(seconds * REST_FOR_RECEIPTS)

@@ -11,13 +11,16 @@ from typing import Final
 
 from recovery.app import FunctionRoutes
 from recovery.errors import Busy, RecoveryError
+from recovery.model.suggestions import suggested
 from recovery.model.traces import untraced
-from recovery.queue import Queue
+from recovery.operations.maintenance import purge_briefly
+from recovery.queue import Queue, database_runtime
 from recovery.worker.background import background_thread
 from recovery.worker.cron import DeclaredSchedules
 from recovery.worker.loop import NO_ANSWER, logger
 
 SWEEP_SECONDS: Final = 60.0
+LAST_PURGE_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 5.0
 MARGIN_SECONDS: Final = 0.01
 """To wake just before the minute would cost a second look."""
@@ -85,6 +88,21 @@ class Chores:
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
         self.sweep_at = self._now() + SWEEP_SECONDS
+
+    @untraced()
+    def purge_before_exit(self) -> None:
+        """Delete old tasks at the end of a run that may have been too short for the regular purge."""
+        if self._queue.runtime.is_service:
+            return
+        settings = self._queue.settings
+        command = suggested("purge", days=f"{settings.retention_seconds / 86_400:g}")
+        try:
+            if not purge_briefly(database_runtime(self._queue).transactions, settings, LAST_PURGE_SECONDS):
+                logger.warning(
+                    "Deleting old tasks takes more than %g s. To finish, run: %s", LAST_PURGE_SECONDS, command
+                )
+        except RecoveryError as error:
+            logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)
 
     def _now(self) -> float:
         return time.monotonic() if self._clock is None else self._clock.now

@@ -68,7 +68,7 @@ class PoolConfig:
     reload: bool = False
     """Whether a process is replaced when the user's code changes."""
     purges: bool = False
-    """Whether a further process deletes old tasks every minute."""
+    """Whether a further process deletes old tasks every minute, and the first one after `drain` or `once`."""
     metrics_address: str | None = None
     max_tasks: int | None = None
     """After how many tasks a process is replaced."""
@@ -179,9 +179,13 @@ class WorkerPool:
             except NO_ANSWER:  # An outage has outlasted the grace. If nobody asked for this stop, the pool goes on.
                 if not worker.execution_state.is_retiring:
                     raise
-        note.take()
-        state = worker.execution_state
-        return REPLACE if state.is_retiring or (state.tasks_left <= 0 and not state.stopping) else 0
+            note.take()
+            state = worker.execution_state
+            if state.is_retiring or (state.tasks_left <= 0 and not state.stopping):
+                return REPLACE
+            if config.purges and number == 1 and not state.stopping:
+                worker.chores.purge_before_exit()
+        return 0
 
     def _wait_for_fix(self, error: Misconfigured, reporter: Reporter) -> int:
         if not self._config.reload:

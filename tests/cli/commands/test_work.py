@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from recovery import Misconfigured, Queue, handlers, migrate
+from recovery import ManualClock, Misconfigured, Queue, handlers, migrate
 from recovery.worker import Worker
 from tests.plugins.commands import SHORT_LEASE_SECONDS, line, on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
@@ -270,3 +270,17 @@ def test_4_14_a_process_is_replaced_during_an_outage(command):
     worker = command.start("work", "--handler", "retiring:run", *options)
     ran = command.end(worker)
     assert ran.code == 0, ran
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flags", "kept"), [("--drain", 1), ("--drain --retention 90d", 2), ("--once", 2), ("--once --retention 3d", 0)]
+)
+def test_8_7_a_short_run_deletes_old_tasks_before_it_exits(command, flags, kept):
+    for days in (40, 10):
+        with Queue.open(command.url, principal="shop", clock=ManualClock(time.time() - days * 86_400)) as queue:
+            queue.send("default", {})
+            queue.finish(queue.claim("w"), None)
+    ran = command.run("work", "--handler", "work_of:ok", *flags.split())
+    with Queue.open(command.url) as queue:
+        assert (ran.code, len(queue.tasks())) == (0, kept), ran
