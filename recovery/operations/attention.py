@@ -17,6 +17,7 @@ import sqlalchemy as sa
 
 from recovery.model import overview as kinds
 from recovery.model import states
+from recovery.model.durations import ago
 from recovery.model.exchange import Declined
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern, Overview
@@ -323,7 +324,7 @@ class _Survey(Repository):
                 yield rows.concern(kinds.NOTICES_STALLED, sentence, command)
 
     def schedules(self) -> Iterator[Concern]:
-        """Yield the schedules that cannot fire, and those that nothing fires."""
+        """Yield the schedules that cannot fire, those that nothing fires, and those that are ahead of the clock."""
         due = ScheduleRepository(self.unit).due(self.now)
         if broken := [row for row in due if row.error]:
             sentence = f"{_schedules(broken)} cannot fire: {_short(broken[0].error or '')}"
@@ -331,6 +332,10 @@ class _Survey(Repository):
         if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
             sentence = f"{_schedules(late)} did not fire on time: schedules need a running worker or service"
             yield Concern(kinds.SCHEDULES_LATE, len(late), sentence, suggested("serve"))
+        if ahead := ScheduleRepository(self.unit).ahead(self.now):
+            wait = ago(min(row.next_at for row in ahead) - self.now)
+            sentence = f"{_schedules(ahead)} will not fire for {wait}, because the clock was set back"
+            yield Concern(kinds.SCHEDULES_AHEAD, len(ahead), sentence, suggested("schedule unpause", ahead[0].name))
 
     def asking_schedules(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
         """Yield the schedules that skip times until somebody answers a question."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
-from recovery.errors import NotFound, PayloadCollision
+from recovery.errors import InvalidEnvelope, NotFound, PayloadCollision
 from recovery.model.cron import Cron
 from recovery.model.inputs.messages import listed_message
 from recovery.model.messages import Ack, Message
@@ -96,6 +96,12 @@ class ScheduleRepository(Repository):
                 held_up.append(_schedule(row, self._question(row)))
         return held_up
 
+    def ahead(self, now: float) -> list[ScheduleRow]:
+        """Return the schedules that would leave out times, because the clock was set back."""
+        table = self.tables.schedules
+        later = sa.select(table).where(table.c.next_at > now, table.c.paused.is_(None)).order_by(table.c.name)
+        return [row for row in self.fetch(ScheduleRow, later) if _is_ahead(row, now)]
+
     def pause(self, name: str, by: str | None, why: str | None) -> bool:
         """Pause a schedule. Return False if there is none."""
         text = "paused" + (f" by {by}" if by else "") + (f": {safe_text(why)}" if why else "")
@@ -104,8 +110,10 @@ class ScheduleRepository(Repository):
     def unpause(self, name: str) -> bool:
         """Let a schedule go on with its first time after now. Return False if there is none."""
         row = self.lock(name)
-        if row is not None and row.paused is not None:
-            self.set(name, {"paused": None, "error": None, "next_at": Cron(row.cron, row.zone).next_after(self.now())})
+        now = self.now()
+        if row is not None and (row.paused is not None or _is_ahead(row, now)):
+            next_at = Cron(row.cron, row.zone).next_after(now)
+            self.set(name, {"paused": None, "error": None, "next_at": next_at} | _history_until(row, now))
         elif row is not None:  # An earlier release may have added it again, without its pause.
             self.set(name, {"paused": None})
         return row is not None
@@ -198,6 +206,21 @@ def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
 def skipped_until(row: ScheduleRow) -> float | None:
     """Return the latest time that a schedule has skipped."""
     return next((skip.last_at for skip in reversed(_skips(row))), None)
+
+
+def _is_ahead(row: ScheduleRow, now: float) -> bool:
+    try:
+        return row.next_at > Cron(row.cron, row.zone).next_after(now + LATE_SECONDS)
+    except InvalidEnvelope:  # A damaged schedule is reported when its time comes.
+        return False
+
+
+def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
+    """Return the history's columns without future times. A worker that starts would continue after those."""
+    columns: dict[str, Any] = {"skips": json.dumps([astuple(skip) for skip in _skips(row) if skip.last_at <= now])}
+    if row.last_at is not None and row.last_at > now:
+        columns["last_at"] = now
+    return columns
 
 
 def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Cron) -> dict[str, Any]:

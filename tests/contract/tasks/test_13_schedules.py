@@ -6,7 +6,8 @@ from datetime import datetime
 import pytest
 import sqlalchemy as sa
 
-from recovery import InvalidEnvelope, ManualClock, Message, PayloadCollision, Skip
+from recovery import App, InvalidEnvelope, ManualClock, Message, PayloadCollision, Skip
+from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import also_async
 
@@ -235,3 +236,26 @@ def test_13_8_a_broken_schedule_needs_attention_and_stops_no_other(mine, engine,
     for name in columns:
         mine.add_schedule(name, "@daily", MESSAGE, replace=True)
     assert (len(after(0)), concerns(mine)) == (3, {})
+
+
+def test_13_7_a_schedule_that_is_ahead_of_the_clock_needs_attention_until_it_is_unpaused(mine, open_queue, after):
+    for name, cron in {"a": MINUTELY, "yearly": "@yearly"}.items():
+        mine.add_schedule(name, cron, MESSAGE)
+    wrong = open_queue(clock=ManualClock(START + 2 * DAY))
+    assert wrong.fire_schedules()
+    wrong.finish(wrong.claim("w"), None)
+    assert not after(HOUR)
+    concern = concerns(mine)["schedules_ahead"]
+    assert (concern.count, concern.command) == (1, "recovery schedule unpause a")
+    mine.unpause_schedule("a")
+    assert (after(60), concerns(mine)) == (["a@2026-01-01T01:01Z"], {})
+
+
+def test_13_7_a_restart_does_not_put_a_declared_schedule_ahead_again(mine, open_queue, after):
+    app = App()
+    app.task(lambda: None, name="sync", cron=MINUTELY)
+    Worker(mine, app).step()
+    assert Worker(open_queue(principal="me", clock=ManualClock(START + 2 * DAY)), app).step()
+    mine.unpause_schedule("cron:default:sync")
+    Worker(mine, app).step()
+    assert after(60)
