@@ -26,7 +26,7 @@ CALLS: Final = ("CALL", "SEND", "FOR_ITER", "STORE_SUBSCR")
 LAST: Final = ("RETURN_VALUE", "RETURN_CONST", "RAISE_VARARGS", "RERAISE")
 ALWAYS_JUMPS: Final = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
 WITHS: Final = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
-STEPS: Final = ("call", "call_all", "ask", "sleep", "once")
+STEPS: Final = tuple(name for name in vars(Steps) if not name.startswith("_"))
 Span = tuple[tuple[int, int], tuple[int, int]]
 
 

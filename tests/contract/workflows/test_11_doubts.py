@@ -524,3 +524,22 @@ def test_11_27_the_claim_of_doctor_has_real_fields_and_cannot_write(queue):
     for name in ("title", "budget_usd", "key", "approval", "message_id", "idempotency_key", "max_attempts", "attempt"):
         assert getattr(dry, name) == getattr(real, name)
     assert (prediction.task.task_id, prediction.outcome, dry.fence) == (request, "cannot tell", 0)
+
+
+@on_sqlite
+def test_11_27_doctor_checks_a_named_wait(queue):
+    event = "paid"
+
+    def plain(payload, task):
+        return task.named("payment").wait_for(event, sender="shop")
+
+    async def coroutine(payload, task):
+        return await task.named("payment").wait_for(event, sender="shop")
+
+    def outcomes():
+        return [prediction.outcome for code in (plain, coroutine) for prediction in rehearse(queue, code, ["request"])]
+
+    started(queue, plain)
+    assert outcomes() == ["goes on"] * 2
+    event = "settled"
+    assert outcomes() == ["fails"] * 2
