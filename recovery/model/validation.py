@@ -21,6 +21,7 @@ KEY_BYTES_MAX: Final = 128
 NAMES_MAX: Final = 32
 BATCH_MAX: Final = 10_000
 COMMENT_CHARACTERS_MAX: Final = 4_000
+DELAY_SECONDS_MAX: Final = 366 * 86_400.0
 REASON_BYTES_MAX: Final = 2_048
 JSON_BYTES_MAX: Final = 1_048_576
 JSON_DEPTH_MAX: Final = 32
@@ -115,7 +116,7 @@ def checked_seconds(
 
 def checked_delay(value: object, field: str = "delay") -> float:
     """Return the seconds by which a claimed task is put off: up to 366 days. Raises InvalidEnvelope."""
-    return checked_seconds(value, field, 0.0, 366 * 86_400.0)
+    return checked_seconds(value, field, 0.0, DELAY_SECONDS_MAX)
 
 
 def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool = False) -> str:

@@ -28,6 +28,7 @@ from recovery.storage.forks import is_patched
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
+from recovery.worker.deadlines import check_deadlines
 from recovery.worker.execution.attempt import INTERRUPT, Attempt, Ending, Interruption, Outcome, Stuck
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.gate import check_guards, guarded
@@ -120,6 +121,7 @@ class Worker(FormerWorkerMethods):
         callees = [callee for group in self.slots for callee in group.callees]
         check_guards(queue, callees, approval_valid_seconds)
         check_sessions(queue, callees)
+        check_deadlines(queue, routes)
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._take_overrides()
         self.queues = self.execution_state.queues

@@ -161,6 +161,8 @@ class Model:
             task.give_back(again_at)
             task.resumable.clear()
             return "pending"
+        if retryable and task.attempts < task.sent.max_attempts:
+            reason += "; the next attempt would start after the deadline (to allow it, raise expires_in)"
         return self.end(task, "failed", reason)
 
     def release(self, task: Task) -> str:

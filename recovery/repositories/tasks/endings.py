@@ -12,10 +12,11 @@ import sqlalchemy as sa
 from recovery.errors import InvalidEnvelope
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
+from recovery.model.failures import NO_TIME_LEFT
 from recovery.model.inputs.claims import Finish
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage, make_child
 from recovery.model.messages import Claim, Duration, Verdict
-from recovery.model.validation import checked_delay, safe_text
+from recovery.model.validation import REASON_BYTES_MAX, checked_delay, safe_text
 from recovery.repositories.base import Change, Repository
 from recovery.repositories.entries import CANCEL, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
@@ -165,6 +166,8 @@ class EndingRepository(Repository):
         if retryable and row.attempts < row.max_attempts and available_at < row.deadline:
             values |= {"attempts": row.attempts, "resumes": NOT_RESUMABLE}
             return GivenBack(row, available_at, text, Kind.FAILED, values)
+        if row.attempts < row.max_attempts and retryable:
+            text = safe_text(text, REASON_BYTES_MAX - len(NO_TIME_LEFT)) + NO_TIME_LEFT
         return FailedForGood(row, text)
 
     def after_release(

@@ -13,6 +13,7 @@ from recovery.errors import RecoveryError
 from recovery.model import states
 from recovery.model.exchange import Action, Unaffordable, Update
 from recovery.model.messages import Claim
+from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 
@@ -67,7 +68,9 @@ class Failures:
         if update.delay is None and not self._queue.runtime.is_service:  # A service has a backoff of its own.
             update.delay = settings.backoff_seconds(claim.attempt)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
-        update.retryable = update.retryable and database_time + (update.delay or 0.0) < claim.deadline
+        if database_time + (update.delay or 0.0) >= claim.deadline:
+            update.delay = DELAY_SECONDS_MAX  # Too late by the database's clock as well, so the reason says that.
+            return True
         return claim.is_last_attempt or not update.retryable
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:

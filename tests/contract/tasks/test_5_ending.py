@@ -98,7 +98,8 @@ def test_5_4_no_time_for_another_attempt(queue, claimed):
     """If the backoff would not end before the deadline, the task has failed, with the reason of the attempt."""
     assert queue.fail(claimed("in time", deadline=1000 + BACKOFF_SECONDS + 0.1), "no") == "pending"
     late = claimed("late", deadline=1000 + BACKOFF_SECONDS)
-    assert (queue.fail(late, "no"), queue.task(late.task_id).reason) == ("failed", "no")
+    assert queue.fail(late, "no") == "failed"
+    assert queue.task(late.task_id).reason.startswith("no; the next attempt would start after the deadline")
 
 
 @also_async

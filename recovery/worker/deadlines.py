@@ -1,0 +1,42 @@
+"""Warn of task functions whose attempts cannot fit before their deadline (clause 4.19)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from recovery.app import FunctionRoutes, Route
+from recovery.model.durations import span
+from recovery.model.options import EXPIRES_IN
+from recovery.queue import Queue
+from recovery.storage.log import warn_once
+from recovery.storage.settings import Backoff, checked_backoff
+
+GROWING_WAITS_MAX: Final = 100
+"""Every backoff has stopped growing after this many attempts."""
+
+
+def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
+    """Log a warning for each function whose waits alone outlast its `expires_in`."""
+    # A service has a backoff of its own, which the worker does not know.
+    default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
+    functions = (route for shared in routes if isinstance(shared, FunctionRoutes) for route in shared.routes.values())
+    for route in functions:
+        if (function := route.function) is None:
+            continue
+        backoff = route.backoff or default
+        expires_in = function._defaults.get("expires_in", EXPIRES_IN)
+        longest_seconds = _total_seconds(replace(backoff, jitter=False), function.max_attempts - 1)
+        shortest_seconds = longest_seconds / 2 if backoff.jitter else longest_seconds
+        if shortest_seconds >= expires_in:
+            warn_once(
+                f"The {function.max_attempts} attempts of {function.name} cannot fit before its deadline: the waits "
+                f"between them take up to {span(longest_seconds)}, but its tasks expire after {span(expires_in)}. "
+                "Raise its expires_in, or lower its max_attempts or backoff."
+            )
+
+
+def _total_seconds(backoff: Backoff, wait_count: int) -> float:
+    waits = [backoff.seconds(attempt + 1) for attempt in range(min(wait_count, GROWING_WAITS_MAX))]
+    return sum(waits) + (wait_count - len(waits)) * backoff.seconds(GROWING_WAITS_MAX)
