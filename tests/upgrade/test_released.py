@@ -303,3 +303,13 @@ def test_9_1_the_sample_of_97339b4(empty_url, database_url):
         assert [run_request(queue, app, order).result for order in orders] == [700, 800]
         assert len(queue.claim_batch("worker", 5, ["capped"])) == 1
         assert [claim.payload for claim in queue.claim_batch("worker", 5, ["index"])] == [{"n": 2}]
+
+
+def test_9_1_the_sample_of_9c4868f(empty_url, database_url):
+    """Its failed task keeps its traceback."""
+    told = samples.load("9c4868f", empty_url)
+    migrate(empty_url)
+    assert catalog_of(empty_url) == catalog_of(database_url)
+    with Queue.open(empty_url, clock=ManualClock(samples.WRITTEN_AT + 8)) as queue:
+        check_rows(queue, "9c4868f", told)
+        assert "divide" in queue.explain(told["divided"]).tracebacks[0].text
