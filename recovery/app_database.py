@@ -37,13 +37,14 @@ _OF_THE_DATABASE: Final = (*_OF_THE_TABLES, "clock")
 """The settings that a worker's queue or a test's queue keeps when an App sends through it."""
 NO_SENDER: Final = 'The message has no sender. Give the App a name: recovery.App(principal="shop")'
 WITHOUT_CONTEXT: Final = (
-    "A thread has sent a message while {name!r} was running. If that function started the thread, the message was "
-    "committed outside its session, and a retry would send it again. Send from the function itself, or run the thread "
-    f"with contextvars.copy_context().run. {WAY_OUT}"
+    "A thread has sent a message while {name!r} was running. If that function started the thread, the message is "
+    "outside its session: a retry would send it again, and on SQLite it waits for the function's own writes. Send it "
+    f"from the function itself. {WAY_OUT}"
 )
-OTHER_SEARCH_PATH: Final = (
-    "The function {name!r} sends to an App whose connections have another search path, so the message is committed "
-    "outside its session, and a retry would send it again. Name that App's schema: App(schema=...)"
+OUT_OF_REACH: Final = (
+    "The function {name!r} sends to an App that reaches its tables through another search path or role, so the message "
+    "is committed outside its session, and a retry would send it again. Give that App the same URL, and name its "
+    f"schema with schema=. {WAY_OUT}"
 )
 
 worker_queue: Final[ContextVar[tuple[Queue, AppDatabase] | None]] = ContextVar("recovery.worker_queue", default=None)
@@ -193,10 +194,15 @@ class AppDatabase:
         worker_url = session.transactions.engine.url
         if worker_url not in by_worker:
             by_worker[worker_url] = default_schemas(transactions, session.transactions)
-        if len(by_worker[worker_url]) > 1 and queue.settings.tables.schema is None:
-            warn_once(OTHER_SEARCH_PATH.format(name=session.name))
+        if not by_worker[worker_url]:
             return False
-        return bool(by_worker[worker_url])
+        tables = queue.settings.tables
+        has_own_path = tables.schema is None and len(by_worker[worker_url]) > 1
+        has_own_tables = tables.tasks.fullname != session.tables.tasks.fullname
+        if has_own_path or (has_own_tables and transactions.engine.url.username != session.username()):
+            warn_once(OUT_OF_REACH.format(name=session.name))
+            return False
+        return True
 
     def _own_queue(self) -> Queue:
         """Flask-SQLAlchemy has an engine for each Flask application, so each engine gets a queue that ends with it."""
@@ -261,9 +267,8 @@ def _copy_as(kind: type, queue: object) -> Queue:
 def _checked_on(queue: Queue, bind: Any) -> Any:
     if _test_queues:
         check_test_bind(bind, database_runtime(queue).transactions)
-    if (session := task_session.get()) is not None:
-        session.check_bind(bind)
-    return queue.on(bind)
+    session = task_session.get()
+    return queue.on(bind) if session is None else session.on(queue, bind)
 
 
 def engine_of(factory: SessionFactory) -> sa.Engine:

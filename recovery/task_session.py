@@ -7,19 +7,30 @@ import os
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from weakref import WeakSet
 
 from recovery.errors import Misconfigured
 from recovery.queue import Queue, database_runtime
+from recovery.queue.async_methods import AsyncMethods
+from recovery.queue.joining import is_async
 from recovery.queue.methods import Methods, before_own_send
 from recovery.queue.places import engine_in_use, is_same_place
 from recovery.storage.log import warn_once
-from recovery.storage.sessions import session_of
+from recovery.storage.sessions import Bind, session_of
 from recovery.storage.transactions import Transactions
 
 if TYPE_CHECKING:
+    from sqlalchemy import Engine
     from sqlalchemy.orm import Session, SessionTransaction
 
 R = TypeVar("R")
@@ -29,16 +40,25 @@ MUST_AWAIT: Final = (
     "await function.send_async(...)"
 )
 NOT_AWAITED: Final = (
-    "The async function {name!r} has sent a message without await, so the message was committed outside its session, "
-    "and a retry would send it again. Write await function.send_async(...), or await queue.on(session).send(...)."
+    "The async function {name!r} has sent a message without await or from a thread, so the message was committed "
+    "outside its session, and a retry would send it again. Write await function.send_async(...), or await "
+    "queue.on(session).send(...)."
 )
 IN_A_FORK: Final = (
     "A forked process cannot send in the session of {name!r}, so this message was not stored. Return the values to "
-    f"that function, and send them there. {WAY_OUT}"
+    f"that function, and send them there. Start a shared pool in on_start. {WAY_OUT}"
 )
 HAS_FAILED: Final = (
     "The attempt of {name!r} has already been rolled back, so this message was not stored. Wait for your threads and "
-    f"asyncio tasks before the function ends. {WAY_OUT}"
+    f"asyncio tasks before the function ends, and start shared ones in on_start. {WAY_OUT}"
+)
+IS_ROLLING_BACK: Final = (
+    "The session of {name!r} is being rolled back, so this message was not stored. Send it after session.rollback() "
+    f"has returned. {WAY_OUT}"
+)
+FOREIGN_SAVEPOINT: Final = (
+    "Another thread or asyncio task of {name!r} is inside begin_nested(), whose rollback would undo this message, so "
+    "it was not stored. Do not use the session while others send in it."
 )
 HOLDS_LOCK: Final = (
     "This message cannot have a transaction of its own, because {name!r} has written in its session, and SQLite has "
@@ -49,6 +69,8 @@ HOLDS_LOCK: Final = (
 
 class Guard(Protocol):
     """What the worker knows about the sessions of one attempt."""
+
+    engine: Engine
 
     def session(self) -> Session:
         """Return the session that the worker will commit."""
@@ -67,6 +89,7 @@ class TaskSession:
         """`name` is the function's, and `queue` is the worker's."""
         self.name = name
         self.is_async = is_async
+        self.tables = queue.settings.tables
         self.transactions = database_runtime(queue).transactions
         self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
         self._guard = guard
@@ -75,6 +98,7 @@ class TaskSession:
         self._lock_owner: asyncio.Task[Any] | None = None
         self._committing: SessionTransaction | None = None
         self._has_failed = False
+        self._savepoints: WeakSet[SessionTransaction] = WeakSet()
 
     @contextmanager
     def joined_by_sends(self) -> Iterator[None]:
@@ -115,6 +139,10 @@ class TaskSession:
             self._has_failed = True  # Now, because another thread may get the next turn.
             raise
 
+    def username(self) -> str | None:
+        """Return the database role in the URL of the session's engine."""
+        return self._guard.engine.url.username
+
     def is_open(self) -> bool:
         """Whether the transaction has neither been committed nor given up."""
         return not self._has_failed and (self._committing is None or self._committing.is_active)
@@ -124,28 +152,71 @@ class TaskSession:
 
         In an async function, a send that is not awaited cannot join. Unless it `must_join`, it only gets a warning.
         """
+        if just_committed.get() is not None:
+            return call(queue)
         self._check_usable()  # Before the lock, which may be held for ever in a forked child.
-        with self.thread_turn:
+        with self._turn():
             self._check_usable()
             if self.is_open():
                 if not self.is_async or _is_in_run_sync():
-                    return call(queue.on(self._guard.session()))
+                    return call(queue.on(self._bind()))
                 if must_join:
                     raise Misconfigured(MUST_AWAIT)
                 warn_once(NOT_AWAITED.format(name=self.name))
         return call(queue)
 
-    def check_bind(self, bind: Any) -> None:
-        """Raise Misconfigured if `bind` is this session, and the worker can no longer commit what is sent in it."""
+    def on(self, queue: Queue, bind: Any) -> Any:
+        """Return `queue.on(bind)`. If `bind` is this session, raise Misconfigured where a plain send would."""
         session = session_of(bind)
-        if getattr(session, "sync_session", session) in self._guard.sessions():
+        if getattr(session, "sync_session", session) not in self._guard.sessions():
+            return queue.on(bind)
+        self._check_usable()
+        return _InTurn(queue.on(bind), self._checked_turn) if is_async(bind) else queue.on(bind)
+
+    @asynccontextmanager
+    async def _checked_turn(self) -> AsyncIterator[None]:
+        async with self.task_turn():
             self._check_usable()
+            yield
+
+    def notice_savepoint(self, savepoint: SessionTransaction) -> None:
+        """Record that the current thread or asyncio task has opened a savepoint."""
+        self._savepoints.add(savepoint)
+        _own_savepoints.set((*(outer for outer in _own_savepoints.get() if outer.is_active), savepoint))
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            stack.enter_context(self.thread_turn)
+            if self.is_async and _is_in_run_sync() and self.is_open():  # Perhaps in another session's listener.
+                from sqlalchemy.util import await_only
+
+                turn = self.task_turn()
+                await_only(turn.__aenter__())
+                stack.callback(lambda: await_only(turn.__aexit__(None, None, None)))
+            yield
+
+    def _bind(self) -> Bind:
+        """Return what a send joins. Raises Misconfigured."""
+        session = self._guard.session()
+        transaction = session.get_transaction()
+        savepoint = session.get_nested_transaction()
+        if transaction is not None and not transaction.is_active:
+            raise Misconfigured(IS_ROLLING_BACK.format(name=self.name))
+        if transaction is None or savepoint is None:
+            return session
+        # While listeners hear of the end of a savepoint, the session itself runs no statement.
+        return session if savepoint.is_active else transaction.connection(None)
 
     def _check_usable(self) -> None:
         if os.getpid() != self._process_id:
             raise Misconfigured(IN_A_FORK.format(name=self.name))
         if self._has_failed:
             raise Misconfigured(HAS_FAILED.format(name=self.name))
+        for session in self._guard.sessions():
+            savepoint = session.get_nested_transaction()
+            if savepoint in self._savepoints and savepoint not in _own_savepoints.get():
+                raise Misconfigured(FOREIGN_SAVEPOINT.format(name=self.name))
 
     def _check_own_send(self, transactions: Transactions) -> None:
         is_blocking = self.is_open() and self._guard.blocks_other_writers()
@@ -153,7 +224,22 @@ class TaskSession:
             raise Misconfigured(HOLDS_LOCK.format(name=self.name))
 
 
+class _InTurn(AsyncMethods):
+    """The methods on a function's async session. Calls that are gathered run one after the other."""
+
+    def __init__(self, methods: Any, turn: Callable[[], AbstractAsyncContextManager[None]]) -> None:
+        self._methods: AsyncMethods = methods
+        self._turn = turn
+
+    async def _with_sync(self, call: Callable[[Any], R]) -> R:
+        async with self._turn():
+            return await self._methods._with_sync(call)
+
+
 task_session: Final[ContextVar[TaskSession | None]] = ContextVar("recovery.task_session", default=None)
+just_committed: Final[ContextVar[SessionTransaction | None]] = ContextVar("recovery.just_committed", default=None)
+"""Set in the `after_commit` listeners of any session. Their rows stay stored, and so must what they send."""
+_own_savepoints: Final[ContextVar[tuple[SessionTransaction, ...]]] = ContextVar("recovery.savepoints", default=())
 open_sessions: Final[set[TaskSession]] = set()
 """The sessions of all functions that are running in this process."""
 

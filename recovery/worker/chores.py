@@ -6,7 +6,7 @@ import math
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from recovery.app import FunctionRoutes
@@ -21,6 +21,9 @@ from recovery.worker.loop import NO_ANSWER, logger
 
 SWEEP_SECONDS: Final = 60.0
 LAST_PURGE_SECONDS: Final = 10.0
+OVERDUE_SECONDS: Final = 86_400.0
+"""A purge that runs every night leaves tasks this much older than the retention."""
+OLD_TASKS: Final = "Tasks older than %g days are still stored. To delete them, add --retention, or run: %s"
 RETRY_SECONDS: Final = 5.0
 MARGIN_SECONDS: Final = 0.01
 """To wake just before the minute would cost a second look."""
@@ -92,10 +95,8 @@ class Chores:
     @untraced()
     def purge_before_exit(self) -> None:
         """Delete old tasks at the end of a run that may have been too short for the regular purge."""
-        if self._queue.runtime.is_service:
-            return
         settings = self._queue.settings
-        command = suggested("purge", days=f"{settings.retention_seconds / 86_400:g}")
+        command = self._purge_command()
         try:
             if not purge_briefly(database_runtime(self._queue).transactions, settings, LAST_PURGE_SECONDS):
                 logger.warning(
@@ -103,6 +104,18 @@ class Chores:
                 )
         except RecoveryError as error:
             logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)
+
+    @untraced()
+    def warn_of_old_tasks(self) -> None:
+        """Warn if the first task is past the retention. A run that was not told to delete old tasks never does."""
+        retention_seconds = self._queue.settings.retention_seconds
+        with suppress(RecoveryError):
+            for task in self._queue.tasks(newest=False, limit=1):
+                if task.ended_at is not None and task.ended_at < time.time() - retention_seconds - OVERDUE_SECONDS:
+                    logger.warning(OLD_TASKS, retention_seconds / 86_400, self._purge_command())
+
+    def _purge_command(self) -> str:
+        return suggested("purge", days=f"{self._queue.settings.retention_seconds / 86_400:g}")
 
     def _now(self) -> float:
         return time.monotonic() if self._clock is None else self._clock.now

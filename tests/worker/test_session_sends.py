@@ -296,3 +296,71 @@ def test_4_33_an_app_with_its_own_schema_joins(shop, database_url):
     run(shop, confirm.message(0), confirm.message(1))
     assert mails(post.get_queue()) == [1]
     assert mails(shop.queue) == []
+
+
+def test_4_33_an_after_commit_listener_of_another_session_sends_by_itself(shop):
+    mail = mail_of(shop.app)
+    other_sessions = sessionmaker(shop.engine)
+    sa.event.listen(other_sessions, "after_commit", lambda _: mail.send("welcome"))
+
+    @shop.task()
+    def confirm(session):
+        with other_sessions.begin() as other:
+            other.add(Point(order_id=7))
+        mail.send("joined")
+        raise KeyError
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["welcome"]
+
+
+def test_4_33_a_listener_at_the_end_of_a_savepoint_joins(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task()
+    def confirm(session, order: int):
+        sa.event.listen(session, "after_commit", lambda _: mail.send(order), once=True)
+        with session.begin_nested():
+            session.add(Point(order_id=order))
+        return 1 / order
+
+    run(shop, confirm.message(0), confirm.message(1))
+    assert mails(shop.queue) == [1]
+
+
+@coroutines
+def test_4_33_a_send_does_not_join_the_savepoint_of_another_task(shop):
+    mail = mail_of(shop.app)
+
+    async def send_when(event):
+        await event.wait()
+        await mail.send_async("outsider")
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        is_nested = asyncio.Event()
+        outsider = asyncio.create_task(send_when(is_nested))
+        async with session.begin_nested():
+            await asyncio.gather(mail.send_async("insider"))
+            is_nested.set()
+            with pytest.raises(Misconfigured, match="begin_nested"):
+                await outsider
+
+    run(shop, confirm.message())
+    assert mails(shop.queue) == ["insider"]
+
+
+@coroutines
+def test_4_33_gathered_sends_take_turns(shop):
+    mail = mail_of(shop.app)
+
+    async def send_in_listener(to):
+        async with shop.app.session() as other:
+            await other.run_sync(lambda _: mail.send(to))
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        await asyncio.gather(*(mail.on(session).send(to) for to in "abc"), *map(send_in_listener, "def"))
+
+    assert run(shop, confirm.message())[0].state == "done"
+    assert mails(shop.queue) == list("abcdef")

@@ -427,7 +427,7 @@ def test_4_26_a_close_that_discards_changes_fails_the_task(shop, change):
     assert "Remove close()" in task.reason
 
 
-@pytest.mark.parametrize("remedy", [None, "add", "merge"])
+@pytest.mark.parametrize("remedy", [None, "add", "merge", "bulk_save_objects"])
 def test_4_26_a_change_to_an_object_that_a_close_has_detached(shop, remedy):
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
@@ -438,11 +438,27 @@ def test_4_26_a_change_to_an_object_that_a_close_has_detached(shop, remedy):
         session.close()
         point.order_id = 8
         if remedy:
-            getattr(session, remedy)(point)
+            getattr(session, remedy)([point] if remedy.startswith("bulk") else point)
 
     task = shop.run(reward.message())
     assert (task.state, shop.points()) == (("done", [8]) if remedy else ("failed", [7]))
     assert remedy or "(Point) after its session was closed" in task.reason
+
+
+@plain
+def test_4_26_a_detached_object_is_still_watched_after_a_harmless_change_and_a_merge(shop):
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(id=1, order_id=7))
+
+    @shop.task()
+    def reward(session):
+        point = session.get_one(Point, 1)
+        point.order_id = 7
+        session.close()
+        session.merge(point)
+        point.order_id = 8
+
+    assert "after its session was closed" in shop.run(reward.message()).reason
 
 
 def test_4_26_an_exception_keeps_its_meaning_if_the_session_is_closed_on_its_way(shop):

@@ -14,37 +14,52 @@ if TYPE_CHECKING:
 
 
 class DetachedObjects:
-    """The ORM objects that a `close()` has detached. Only their states are kept, so the objects can be freed."""
+    """The ORM objects that a `close()` has detached. Unchanged ones are not kept alive."""
 
     def __init__(self) -> None:
         self._states: dict[InstanceState[Any], weakref.ref[Any]] = {}
+        self._accepted: dict[InstanceState[Any], tuple[object, list[object]]] = {}
+        """Each object whose changes so far are accounted for, with those changes."""
 
     def add(self, instances: Iterable[object]) -> None:
-        """Watch the unchanged objects of a session that is about to be closed."""
+        """Watch for further changes to the objects of a session that is about to be closed."""
         for instance in instances:
             state: Any = sa.inspect(instance)
-            if not state.modified:
-                self._states[state] = weakref.ref(instance, partial(self._forget_if_unchanged, state))
+            self._states[state] = weakref.ref(instance, partial(self._forget_if_unchanged, state))
+            self._accept(state)
 
-    def forget_merged(self, instance: object) -> None:
-        """Stop watching an object whose changes `merge` has copied into a session, and those that it cascades to."""
-        state: Any = sa.inspect(instance)
-        self._states.pop(state, None)
-        for _, _, related_state, _ in state.mapper.cascade_iterator("merge", state) if self._states else ():
-            self._states.pop(related_state, None)
+    def accept_copied(self, instances: Iterable[object]) -> None:
+        """Accept the changes that `merge` or a bulk save has copied, also of the objects that it cascades to."""
+        for instance in instances if self._states else ():
+            state: Any = sa.inspect(instance)
+            self._accept(state)
+            for _, _, related_state, _ in state.mapper.cascade_iterator("merge", state):
+                self._accept(related_state)
 
-    def forget_changed(self) -> None:
-        """Stop watching the objects whose changes the function has discarded on purpose."""
-        for state in self._changed():
-            self._states.pop(state, None)
+    def accept_all(self) -> None:
+        """Accept all changes so far, which the function has discarded on purpose."""
+        for state in self._states.copy():
+            self._accept(state)
 
     def changed_class(self) -> str | None:
         """Return the class name of an object that was changed and is still detached, if there is one."""
-        return next((state.class_.__name__ for state in self._changed()), None)
+        return next((state.class_.__name__ for state in self._states.copy() if self._has_lost_change(state)), None)
 
-    def _changed(self) -> list[InstanceState[Any]]:
-        return [state for state in self._states.copy() if state.modified and state.detached and not state.was_deleted]
+    def _accept(self, state: InstanceState[Any]) -> None:
+        if (instance := state.object) is None:
+            self._states.pop(state, None)
+        elif state.modified and state in self._states:
+            self._accepted[state] = instance, _changes_of(state)
+
+    def _has_lost_change(self, state: InstanceState[Any]) -> bool:
+        if not state.modified or not state.detached or state.was_deleted:
+            return False
+        return state not in self._accepted or self._accepted[state][1] != _changes_of(state)
 
     def _forget_if_unchanged(self, state: InstanceState[Any], _reference: object) -> None:
         if not state.modified:
             self._states.pop(state, None)
+
+
+def _changes_of(state: InstanceState[Any]) -> list[object]:
+    return [(attribute.key, history) for attribute in state.attrs if (history := attribute.history).has_changes()]

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 import sqlalchemy as sa
 
 from recovery import handlers
+from recovery.task_session import just_committed, task_session
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.loop import logger
 
@@ -40,11 +41,14 @@ def watch_sessions() -> None:
     session_class = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
     if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
-        sa.event.listen(session_class, "after_commit", _on_commit)
+        sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # Before the application's listeners.
+        sa.event.listen(session_class, "after_transaction_end", _on_end)
         sa.event.listen(session_class, "after_soft_rollback", _on_rollback)
 
 
 def _on_begin(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.nested and (joined := task_session.get()) is not None:
+        joined.notice_savepoint(transaction)
     if transaction.parent is not None:
         return
     if (of_hook := _hook_sessions.get()) is not None:
@@ -84,6 +88,13 @@ def expect_commit(session: Session) -> None:
 def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
         _stop_expecting(transaction, is_committed=True)
+        if task_session.get() is not None and not isinstance(session.bind, sa.Connection):
+            just_committed.set(just_committed.get() or transaction)
+
+
+def _on_end(_session: Session, transaction: SessionTransaction) -> None:
+    if transaction is just_committed.get():
+        just_committed.set(None)
 
 
 def _on_rollback(_session: Session, transaction: SessionTransaction) -> None:

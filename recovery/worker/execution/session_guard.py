@@ -38,8 +38,8 @@ TWO_SESSIONS: Final = (
     "Leave out remove(): the worker commits and closes the session"
 )
 DETACHED: Final = (
-    "a function with session=True changed an object ({name}) after its session was closed, so the change would not be "
-    "stored. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object again"
+    "a function with session=True changed an object ({name}) after its session was closed, so the worker cannot store the "
+    "change. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object again"
 )
 INNER_SCOPE: Final = (
     "a function with session=True made changes in another scope of its scoped_session, such as a nested Flask context "
@@ -59,7 +59,8 @@ class SessionGuard:
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
-        self._engine, self._task_id = engine, task_id
+        self.engine = engine
+        self._task_id = task_id
         self._registry: Any = getattr(factory, "registry", None)
         self._scope = self._current_scope()
         self._first = session
@@ -105,7 +106,7 @@ class SessionGuard:
 
     def blocks_other_writers(self) -> bool:
         """Whether the function holds SQLite's write lock."""
-        return backend_of(self._engine).has_one_writer and any(
+        return backend_of(self.engine).has_one_writer and any(
             watched.has_sent_write() and watched.session.is_active for watched in self._watched
         )
 
@@ -144,7 +145,7 @@ class SessionGuard:
         self._stack.close()
 
     def _watch(self, session: Session) -> None:
-        self._watched.append(_OwnSession(session, self._engine, self._task_id, self._detached, self._stack))
+        self._watched.append(_OwnSession(session, self.engine, self._task_id, self._detached, self._stack))
 
     def _current_scope(self) -> object:
         return getattr(self._registry, "scopefunc", threading.get_ident)()
@@ -161,6 +162,7 @@ class _WatchedSession:
         self._has_lost_changes = False
         # No event tells these calls apart, or comes before `close` has forgotten the objects that are not flushed.
         self._wrap(close=self._close, reset=self._close, invalidate=self._close, merge=self._merge)
+        self._wrap(merge_all=self._copy_all, bulk_save_objects=self._copy_all)
 
     def has_changes(self) -> bool:
         """Whether anything was added, changed or written."""
@@ -169,8 +171,9 @@ class _WatchedSession:
 
     def _wrap(self, **wrappers: Callable[..., Any]) -> None:
         for name, wrapper in wrappers.items():
-            setattr(self.session, name, partial(wrapper, getattr(self.session, name)))
-            self._stack.callback(vars(self.session).pop, name, None)
+            if hasattr(self.session, name):  # SQLAlchemy 2.0 has no `merge_all`.
+                setattr(self.session, name, partial(wrapper, getattr(self.session, name)))
+                self._stack.callback(vars(self.session).pop, name, None)
 
     def _listen(self, target: object, **listeners: Callable[..., None]) -> None:
         for event, listener in listeners.items():
@@ -183,8 +186,14 @@ class _WatchedSession:
 
     def _merge(self, merge: Callable[..., Any], instance: object, **options: Any) -> Any:
         merged = merge(instance, **options)
-        self._detached.forget_merged(instance)
+        self._detached.accept_copied([instance])
         return merged
+
+    def _copy_all(self, copy: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        instances = list(args[0] if args else options.pop("objects" if "objects" in options else "instances"))
+        copies = copy(instances, *args[1:], **options)
+        self._detached.accept_copied(instances)
+        return copies
 
 
 class _InnerSession(_WatchedSession):
@@ -313,7 +322,7 @@ class _OwnSession(_WatchedSession):
 
     def _roll_back(self, rollback: Callable[[], None]) -> None:
         rollback()
-        self._detached.forget_changed()
+        self._detached.accept_all()
         self._has_ended = False
 
     def _close(self, close: Callable[[], None]) -> None:

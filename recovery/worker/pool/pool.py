@@ -183,9 +183,15 @@ class WorkerPool:
             state = worker.execution_state
             if state.is_retiring or (state.tasks_left <= 0 and not state.stopping):
                 return REPLACE
-            if config.purges and number == 1 and not state.stopping:
-                worker.chores.purge_before_exit()
+            if number == 1 and not (state.stopping or queue.runtime.is_service):
+                self._see_to_old_tasks(worker)
         return 0
+
+    def _see_to_old_tasks(self, worker: Worker) -> None:
+        if self._config.purges:
+            worker.chores.purge_before_exit()
+        elif self._config.drain:
+            worker.chores.warn_of_old_tasks()
 
     def _wait_for_fix(self, error: Misconfigured, reporter: Reporter) -> int:
         if not self._config.reload:

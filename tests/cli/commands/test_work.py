@@ -274,7 +274,7 @@ def test_4_14_a_process_is_replaced_during_an_outage(command):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("flags", "kept"), [("--drain", 1), ("--drain --retention 90d", 2), ("--once", 2), ("--once --retention 3d", 0)]
+    ("flags", "kept"), [("--drain", 2), ("--drain --retention 30d", 1), ("--once", 2), ("--once --retention 3d", 0)]
 )
 def test_8_7_a_short_run_deletes_old_tasks_before_it_exits(command, flags, kept):
     for days in (40, 10):
@@ -284,3 +284,4 @@ def test_8_7_a_short_run_deletes_old_tasks_before_it_exits(command, flags, kept)
     ran = command.run("work", "--handler", "work_of:ok", *flags.split())
     with Queue.open(command.url) as queue:
         assert (ran.code, len(queue.tasks())) == (0, kept), ran
+    assert ("recovery purge" in ran.err) == (flags == "--drain")
