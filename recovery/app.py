@@ -181,7 +181,7 @@ class App:
         - `slots`: how many of the queue's tasks each worker process runs concurrently.
         - `timeout_seconds`: how long an attempt may run before it is interrupted.
         - `backoff`: how long to wait after a failed attempt.
-        - `pause_after`: the worker pauses the queue's retries after this many new tasks fail in a row. 0 means never.
+        - `pause_after`: the worker pauses the queue's retries after this many tasks fail in a row. 0 means never.
         - `approval`: the person who must approve each task before it runs.
         - `approval_valid_seconds`: how long an approval remains valid.
         """

@@ -64,7 +64,7 @@ class Worker(FormerWorkerMethods):
     - `slots`: how many tasks run concurrently.
     - `timeout_seconds`: how long an attempt may run before its handler is interrupted.
     - `grace_seconds`: how long a handler may continue after a stop signal before it is interrupted.
-    - `pause_after`: the worker pauses a queue's retries after this many new tasks fail in a row. 0 means never.
+    - `pause_after`: the worker pauses a queue's retries after this many tasks fail in a row. 0 means never.
     - `report`: called with the `Outcome` after each task.
     - `on_stuck`: called if a handler keeps running after it was interrupted.
     - `approval`: the person who must approve each task before it runs.

@@ -126,14 +126,12 @@ def test_4_17_runs_of_bad_records_and_outages(shop, clock, start, kind, workers,
 
         billing.error = ConnectionError
         minutes = chance.randint(3, 6)
-        in_outage = []
-        for _ in range(workers):  # Each worker has to see the outage for itself.
-            in_outage += billing.send(chance.randint(6, 12))
-            fleet.live()
+        in_outage = billing.send(chance.randint(30, 40))
         for _ in range(minutes):
             in_outage += billing.send(chance.randint(0, 4))
             fleet.live(60)
-        assert sum(shop.task(task_id).attempts - 1 for task_id in in_outage) <= workers * minutes
+        until_paused = (workers - 1) * 12  # Each other worker needs five different failures, in up to four slots.
+        assert sum(shop.task(task_id).attempts - 1 for task_id in in_outage) <= workers * minutes + until_paused
         billing.error = None
         fleet.live(60 + 4 * TICK_SECONDS)
         assert not shop.has_open()
@@ -175,6 +173,28 @@ def test_4_16_unpause_ends_a_postponement_whose_message_is_not_logged(shop, star
     assert shop.unpause("default")
     fleet.live()
     assert shop.count_tasks(state="done") == 3
+
+
+@only_sqlite
+def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
+    billing = Billing(shop)
+    billing.send(20, is_bad=True)
+    billing.send()
+    start(billing.app).live(60)
+    assert sum(task.attempts for task in sent(shop)) == 21 + 5
+
+
+@only_sqlite
+def test_4_17_a_retry_with_another_error_does_not_wait_behind_bad_records(shop, start):
+    billing = Billing(shop)
+    billing.send(8, is_bad=True)
+    fleet = start(billing.app)
+    billing.error = ConnectionError
+    (healthy,) = billing.send()
+    fleet.live()
+    billing.error = None
+    fleet.live(20)
+    assert shop.task(healthy).state == "done"
 
 
 def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):

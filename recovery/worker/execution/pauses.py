@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from recovery.model.messages import Claim
@@ -13,8 +13,10 @@ TRIAL_SECONDS: Final = 60.0
 PUT_OFF_SECONDS: Final = 5.0
 PUT_OFF_SECONDS_MAX: Final = 600.0
 """The shortest and the longest delay for a task that the worker gives back without running it."""
-SPACING_SECONDS: Final = 0.05
-"""Retries that were put off become claimable this far apart, so that a new task never queues behind all of them."""
+SPACING_FACTOR: Final = 5
+"""Retries that were put off become claimable so far apart that claiming them takes a fifth of the worker's time."""
+SPACING_SECONDS_MAX: Final = 2.0
+FIRST_ERRORS_MAX: Final = 1_000
 
 
 @dataclass
@@ -22,8 +24,12 @@ class Health:
     """How the tasks of one queue, or of one task function, have fared in this worker. All times are monotonic."""
 
     running: int = 0
-    failures: int = 0
-    """How many first attempts have failed in a row."""
+    failed_ids: set[str] = field(default_factory=set)
+    """The tasks that have failed in a row, up to the number that causes a pause."""
+    first_errors: dict[str, str | None] = field(default_factory=dict)
+    """The class and place of the error in recent first attempts, by task id."""
+    cause: str | None = None
+    """The error that has begun or extended the pause."""
     is_failing: bool = False
     """Whether those failures have caused a pause."""
     holds_all: bool = False
@@ -52,10 +58,14 @@ class Health:
             return within_put_off_limits(self.stopped_until() - now)
         return 0.0
 
-    def admit_retry(self, claim: Claim, now: float) -> float:
-        """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off."""
+    def admit_retry(self, claim: Claim, now: float, claim_seconds: float) -> float:
+        """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off.
+
+        `claim_seconds` is the time that the worker needs to claim one task for each of its pauses.
+        """
         is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
-        if not self.is_failing or self.holds_all or is_about_to_expire:
+        has_other_cause = self.first_errors.pop(claim.task_id, self.cause) != self.cause
+        if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
         if now >= self.trial_at:
             self.trial_id = claim.task_id
@@ -65,9 +75,23 @@ class Health:
         if self.trial_id is not None:  # The trial may succeed soon. The longer it has run, the less likely that is.
             trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
-        seconds = min(max(return_at, self.last_return_at + SPACING_SECONDS) - now, PUT_OFF_SECONDS_MAX)
-        self.last_return_at = now + seconds
-        return seconds
+        spacing_seconds = min(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MAX)
+        self.last_return_at = max(return_at, self.last_return_at + spacing_seconds)
+        return self.last_return_at - now
+
+    def count_failure(self, claim: Claim, error: str | None, pause_after: int) -> bool:
+        """Record a failed attempt. Return whether enough different tasks have failed in a row for a pause.
+
+        Retries count too, or a worker that starts during an outage would use up all of them. Those with a key do not:
+        a pause because of a few bad records would hold up the tasks that wait for their keys.
+        """
+        if claim.attempt == 1:
+            self.first_errors[claim.task_id] = error
+            if len(self.first_errors) > FIRST_ERRORS_MAX:
+                del self.first_errors[next(iter(self.first_errors))]
+        if (claim.attempt == 1 or claim.key is None) and len(self.failed_ids) < pause_after:
+            self.failed_ids.add(claim.task_id)
+        return len(self.failed_ids) >= pause_after
 
     def end_trial(self, claim: Claim, now: float) -> bool:
         """Return whether the attempt that has ended was the trial. Unless it counts as a failure, another may begin."""
@@ -77,9 +101,11 @@ class Health:
         self.trial_at = now
         return True
 
-    def pause_for_failures(self, now: float, reason: str) -> None:
+    def pause_for_failures(self, now: float, error: str | None) -> None:
         """Begin a pause, or extend it until the next trial."""
-        self._begin_pause(now, reason)
+        count = f"{'At least ' if self.is_failing else ''}{len(self.failed_ids)}"
+        self._begin_pause(now, f"{count} tasks have failed in a row, the last one with {error}.")
+        self.cause = error
         self.is_failing = True
         self.trial_at = now + TRIAL_SECONDS
 
@@ -91,7 +117,7 @@ class Health:
     def recover(self) -> bool:
         """Forget all failures. Return whether they had caused a pause."""
         was_failing = self.is_failing
-        self.failures = 0
+        self.failed_ids.clear()
         self.is_failing = self.holds_all = False
         self.trial_id = None
         self.last_return_at = -math.inf

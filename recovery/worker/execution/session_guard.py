@@ -38,8 +38,8 @@ TWO_SESSIONS: Final = (
     "Leave out remove(): the worker commits and closes the session"
 )
 DETACHED: Final = (
-    "a function with session=True changed an object ({name}) after its session was closed, so the worker cannot store the "
-    "change. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object again"
+    "a function with session=True changed an object ({name}) after its session was closed, so the worker cannot store "
+    "the change. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object"
 )
 INNER_SCOPE: Final = (
     "a function with session=True made changes in another scope of its scoped_session, such as a nested Flask context "
