@@ -10,7 +10,7 @@ from recovery.repositories.unit import Unit
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.sessions import Bind, current_savepoints, is_session
 from recovery.storage.settings import Settings
-from recovery.storage.transactions import Savepoints, Transactions
+from recovery.storage.transactions import Savepoints, Transactions, checked_backend
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -65,7 +65,6 @@ class PublicRepository:
     """Works in your transaction, under the rules of `Queue.on`: each call has a savepoint, and none commits."""
 
     _queue_units: Units | None = None
-    _savepoints: Savepoints | None = None
 
     def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
         """Use a Connection, Session or scoped_session. Each call joins its current transaction, or begins one.
@@ -77,13 +76,13 @@ class PublicRepository:
         self.connection = connection
         self.settings = Settings() if settings is None else settings
         if not is_session(connection):  # A session may not be usable yet, and would keep a connection.
-            self.settings = self._units.settings
+            self.settings = self.settings.for_backend(checked_backend(connection))
 
     @property
     def _units(self) -> Units:
         if self._queue_units is not None:
             return self._queue_units
-        self._savepoints = savepoints = current_savepoints(self.connection, self.settings, self._savepoints)
+        savepoints = current_savepoints(self.connection, self.settings)
         return Units(savepoints, savepoints.settings)
 
 

@@ -38,15 +38,13 @@ def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
     return (SessionSavepoints if is_session(bind) else Savepoints)(bind, settings)
 
 
-def current_savepoints(bind: Any, settings: Settings, last: Savepoints | None) -> Savepoints:
-    """The same, but begin a transaction if there is none. `last` is reused if it belongs to the current one."""
-    connection = _connection_of(bind) if is_session(bind) else bind
-    if isinstance(connection, sa.Connection):
-        if connection.closed:
+def current_savepoints(bind: Any, settings: Settings) -> Savepoints:
+    """The same, but begin a transaction if there is none."""
+    if isinstance(bind, sa.Connection):
+        if bind.closed:
             raise Misconfigured("The connection of this repository is closed. Make a new one with an open connection.")
-        transaction = connection.get_transaction() or connection.begin()
-        if last is not None and last.transaction is transaction:
-            return last
+        if bind.get_transaction() is None:
+            bind.begin()
     return savepoints_of(bind, settings)
 
 

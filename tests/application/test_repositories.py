@@ -196,3 +196,22 @@ def test_9_21_lost_prepared_statements_are_not_called_a_deadlock(plain_engine):
         connection.connection.driver_connection.pgconn.exec_(b"DEALLOCATE ALL")
         with pytest.raises(Busy, match="prepare_threshold"):
             tasks.claim("w")
+
+
+def test_9_21_making_a_repository_begins_no_transaction(plain_engine):
+    with plain_engine.connect() as connection:
+        tasks = TaskRepository(connection)
+        with connection.begin():
+            assert tasks.claim("w") is None
+
+
+def test_9_21_sessions_that_share_a_connection_each_get_their_own_calls(queue, engine):
+    """As in an application's test, which makes several requests inside one transaction."""
+    with engine.begin() as connection:
+        session = scoped_session(sessionmaker(connection, join_transaction_mode="create_savepoint"))
+        inbox = InboxRepository(session, queue.settings)
+        for name, end in (("a", session.commit), ("b", session.rollback), ("c", session.commit)):
+            inbox.receive(envelope(name), AUTH)
+            end()
+            session.remove()
+    assert [task.message_id for task in queue.tasks()] == ["c", "a"]
