@@ -16,6 +16,7 @@ from recovery.repositories.base import Repository
 from recovery.repositories.public import PublicRepository
 from recovery.storage import backends
 from recovery.storage.clock import NOW
+from recovery.storage.execution_options import set_plain_options
 
 Apply = Callable[[sa.Connection, str, str], object]
 """`apply(connection, reply_id, payload)`: what the receiver does with a reply, on the connection of the receipt."""
@@ -118,6 +119,8 @@ def _with_own_errors(apply: Apply | None) -> Apply | None:
             if isinstance(backends.translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
                 raise SchemaMismatch("`apply` uses a table or column that does not exist. Create it.") from error
             raise
+        finally:
+            set_plain_options(connection)  # `apply` may have streamed rows.
 
     return call
 

@@ -26,6 +26,7 @@ from recovery.storage.backends.postgresql.migrations import (
     repair_of_split,
 )
 from recovery.storage.database import check_schema, missing_columns, stored_revision
+from recovery.storage.execution_options import plain_options
 from recovery.storage.schema import VERSION, Tables
 from recovery.storage.settings import Settings, data_folder, make_data_folder, url_or_default
 from recovery.storage.transactions import Transactions
@@ -136,6 +137,7 @@ def _upgrade_on(bind: sa.Engine | sa.Connection, tables: Tables, run: Run) -> st
     """The same on the application's engine or connection, whatever its driver."""
     with _translated(backends.backend_of(bind)), ExitStack() as stack:
         connection = stack.enter_context(bind.connect()) if isinstance(bind, sa.Engine) else bind
+        stack.enter_context(plain_options(connection))
         # A tenant's map would move the tables that the revisions build with SQLAlchemy, but not their plain SQL.
         if translations := connection.get_execution_options().get("schema_translate_map"):
             connection.execution_options(schema_translate_map=None)

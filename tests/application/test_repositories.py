@@ -215,3 +215,18 @@ def test_9_21_sessions_that_share_a_connection_each_get_their_own_calls(queue, e
             end()
             session.remove()
     assert [task.message_id for task in queue.tasks()] == ["c", "a"]
+
+
+@pytest.mark.parametrize("options", [{"yield_per": 2}, {"stream_results": True}, {"preserve_rowcount": False}], ids=str)
+def test_9_18_execution_options_do_not_change_a_call(queue, engine, options):
+    """Whether they are set on the connection, on the engine, or by `apply`."""
+    with engine.execution_options(**options).begin() as connection:
+        for (name,) in connection.execute(sa.text("SELECT 'a' UNION SELECT 'b' UNION SELECT 'c'")):
+            InboxRepository(connection, queue.settings).receive(envelope(name), AUTH)
+        recovery.migrate(connection)
+        assert connection.get_execution_options() == options
+    with engine.begin() as connection:
+        ReceiptRepository(connection).accept("r", "{}", lambda own, *_: own.execution_options(**options))
+    with Queue(engine.execution_options(**options), principal="shop") as shared:
+        shared.send("default", {})
+    assert len(queue.tasks()) == 4
