@@ -215,9 +215,9 @@ class Misconfigured(RecoveryError, ValueError):
 
 
 class StatementFailed(RecoveryError):
-    """The database refused a statement, for example because of a trigger. Nothing was changed."""
+    """A statement failed for a reason that no other class covers. Nothing was changed. See the error's `__cause__`."""
 
-    default_text = "The database refused a statement, for example because of a trigger. Nothing was changed."
+    default_text = "A database statement failed. Nothing was changed."
 
 
 class Overloaded(RecoveryError):

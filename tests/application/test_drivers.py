@@ -6,7 +6,17 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from recovery import Busy, Misconfigured, Queue, ReadOnly, SchemaMismatch, Unavailable, migrate
+from recovery import (
+    Busy,
+    Misconfigured,
+    Queue,
+    ReadOnly,
+    SchemaMismatch,
+    StatementFailed,
+    TaskRepository,
+    Unavailable,
+    migrate,
+)
 from tests.plugins.databases import only_postgresql
 from tests.upgrade import samples
 
@@ -109,3 +119,16 @@ def test_9_1_each_driver_names_the_view_that_is_in_the_way(empty_url, driver):
     samples.run_script(empty_url, "CREATE VIEW backlog AS SELECT task_id FROM tasks")
     with pytest.raises(Misconfigured, match="view backlog"):
         on_connection(empty_url, driver, migrate)
+
+
+@each_driver
+def test_10_1_a_transaction_that_the_caller_has_aborted(database_url, queue, driver):
+    def scenario(connection):
+        inside = queue.on(connection)
+        with pytest.raises(sa.exc.DBAPIError):
+            connection.exec_driver_sql("SELECT 1 / 0")
+        for methods in (inside, TaskRepository(connection)):
+            with pytest.raises(StatementFailed, match=r"An earlier statement .* Roll back"):
+                methods.claim("w")
+
+    on_connection(database_url, driver, scenario)

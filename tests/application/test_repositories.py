@@ -230,3 +230,14 @@ def test_9_18_execution_options_do_not_change_a_call(queue, engine, options):
     with Queue(engine.execution_options(**options), principal="shop") as shared:
         shared.send("default", {})
     assert len(queue.tasks()) == 4
+
+
+def test_10_1_an_unknown_error_gives_its_class_and_code(plain_engine):
+    def apply(connection, *_):
+        connection.exec_driver_sql("INSERT INTO receipts SELECT * FROM receipts")
+
+    expected = r"UniqueViolation, SQLSTATE 23505|IntegrityError, SQLITE_CONSTRAINT_"
+    with plain_engine.begin() as connection, pytest.raises(StatementFailed, match=expected) as raised:
+        ReceiptRepository(connection).accept("secret", "{}", apply)
+    assert "trigger" not in str(raised.value)
+    assert "secret" not in str(raised.value)

@@ -342,8 +342,16 @@ def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError
         return Busy("All connections in the pool were in use for too long. Nothing was changed. Call again.")
     driver = original(error)
     if isinstance(driver, sa.exc.SQLAlchemyError) or not isinstance(driver, Exception):
-        return StatementFailed()
+        return unknown_failure(driver)
     return backend.translate(driver, phase)
+
+
+def unknown_failure(error: BaseException) -> StatementFailed:
+    """Name an error by its class and its code. Its text may quote stored data."""
+    state = sqlstate(error)
+    code = f"SQLSTATE {state}" if state else getattr(error, "sqlite_errorname", None)
+    name = f"{type(error).__name__}, {code}" if code else type(error).__name__
+    return StatementFailed(f"A database statement failed ({name}). Nothing was changed.")
 
 
 def is_autocommit(bind: sa.Engine | sa.Connection) -> bool:
