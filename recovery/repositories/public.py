@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
+from weakref import WeakKeyDictionary
+
+import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
 from recovery.repositories.unit import Unit
+from recovery.storage.database import check_schema, stored_revision
 from recovery.storage.group_commit import GroupCommit
 from recovery.storage.sessions import Bind, current_savepoints, is_session
 from recovery.storage.settings import Settings
@@ -21,6 +25,7 @@ Groups: TypeAlias = dict[BatchWork[Any, Any], GroupCommit[Any, Any]]
 _Call: TypeAlias = tuple["Units", BatchWork[T, R], T]
 ROW_LOCK_SECONDS: Final = 0.1
 """How long calls that share a transaction wait for a row that one of them needs."""
+_checked_locations: Final[WeakKeyDictionary[sa.Dialect, set[tuple[str, str]]]] = WeakKeyDictionary()
 
 
 class Units:
@@ -31,11 +36,14 @@ class Units:
 
     def read(self, work: Callable[[Unit], R], *, by_index: bool = False) -> R:
         """Run work that only reads."""
-        return self.runner.read(lambda connection: work(Unit(connection, self.settings)), by_index=by_index)
+        return self.runner.read(lambda connection: work(self._unit(connection)), by_index=by_index)
 
     def write(self, work: Callable[[Unit], R], **options: Any) -> R:
         """Run work. If it raises, all of it is undone."""
-        return self.runner.write(lambda connection: work(Unit(connection, self.settings)), **options)
+        return self.runner.write(lambda connection: work(self._unit(connection)), **options)
+
+    def _unit(self, connection: sa.Connection) -> Unit:
+        return Unit(connection, self.settings)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
         """Run work for one item. With `groups`, concurrent calls of the same work share a transaction.
@@ -48,6 +56,25 @@ class Units:
             self._groups.setdefault(work, GroupCommit(_write_one, _write_many))
         group: GroupCommit[_Call[T, R], R] = self._groups[work]
         return group((self, work, item))
+
+
+class _CheckedUnits(Units):
+    """Checks the revision of the tables, once for each engine and search path.
+
+    The check is a part of the work: on SQLite, a transaction that has read before it writes cannot wait for the lock.
+    """
+
+    runner: Savepoints
+
+    def _unit(self, connection: sa.Connection) -> Unit:
+        tables = self.settings.tables
+        location = (tables.prefix, connection.schema_for_object(tables.version) or self.runner.caller.search_path)
+        checked = _checked_locations.setdefault(connection.dialect, set())
+        # If the tables are missing, the work fails, and the runner explains why.
+        if location not in checked and stored_revision(connection, tables) is not None:
+            check_schema(connection, tables)
+            checked.add(location)
+        return super()._unit(connection)
 
 
 def _write_one(call: _Call[T, R]) -> R:
@@ -83,7 +110,7 @@ class PublicRepository:
         if self._queue_units is not None:
             return self._queue_units
         savepoints = current_savepoints(self.connection, self.settings)
-        return Units(savepoints, savepoints.settings)
+        return _CheckedUnits(savepoints, savepoints.settings)
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:

@@ -19,6 +19,7 @@ from recovery import (
     PayloadCollision,
     Queue,
     ReceiptRepository,
+    SchemaMismatch,
     StatementFailed,
     TaskRepository,
 )
@@ -241,3 +242,33 @@ def test_10_1_an_unknown_error_gives_its_class_and_code(plain_engine):
         ReceiptRepository(connection).accept("secret", "{}", apply)
     assert "trigger" not in str(raised.value)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("change", ["version_num = '0016'", "version_num = '9999', oldest_usable = '9999'"])
+def test_9_21_tables_of_an_unusable_revision_are_refused(plain_engine, change):
+    """The check is repeated until it has passed, and never after that."""
+    statements = []
+    with plain_engine.connect() as connection:
+        connection.exec_driver_sql(f"UPDATE recovery_version SET {change}")
+        for call in (TaskRepository(connection).claim, ReceiptRepository(connection).seen):
+            with pytest.raises(SchemaMismatch, match="revision"):
+                call("name")
+        connection.rollback()
+        TaskRepository(connection).claim("w")
+        sa.event.listen(connection, "before_cursor_execute", lambda *arguments: statements.append(arguments[2]))
+        TaskRepository(connection).claim("w")
+    assert "recovery_version" not in str(statements)
+
+
+@only_postgresql
+def test_9_21_the_revision_of_each_tenant_is_checked(database_url, plain_engine):
+    recovery.migrate(database_url, schema="behind")
+    with plain_engine.connect() as connection:
+        connection.exec_driver_sql("UPDATE behind.recovery_version SET version_num = '0016'")
+        tasks = TaskRepository(connection)
+        tasks.claim("w")
+        for path, translations in (("behind", None), ("public", {None: "behind"}), ("pg_catalog", {None: "behind"})):
+            connection.execution_options(schema_translate_map=translations)
+            connection.exec_driver_sql(f"SET LOCAL search_path = {path}")
+            with pytest.raises(SchemaMismatch, match="revision 0016"):
+                tasks.claim("w")
