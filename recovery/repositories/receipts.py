@@ -72,7 +72,8 @@ class EffectRepository(Repository):
         receipts = self.tables.receipts
         # PostgreSQL waits for a synchronous standby only after a lock or a write, and a duplicate is durable, too.
         stored = sa.select(receipts.c.content_hash).where(receipts.c.reply_id == reply_id)
-        stored_hash = self.connection.execute(stored.with_for_update(read=True, key_share=True)).scalar()
+        with self.unit.preferring_indexes():
+            stored_hash = self.connection.execute(stored.with_for_update(read=True, key_share=True)).scalar()
         if stored_hash is None:
             raise StatementFailed("The receipt is gone, perhaps because `apply` rolled back. Deliver the reply again.")
         if stored_hash != content_hash:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
+
 import sqlalchemy as sa
 
 from recovery.storage import topics
-from recovery.storage.backends import BEGIN_OPTION, backend_of
+from recovery.storage.backends import BEGIN_OPTION, Caller, backend_of
 from recovery.storage.settings import Settings
 
 
@@ -27,6 +29,11 @@ class Unit:
         """The numbers of tasks whose calls have ended, and whose wake-up was deferred to keep the order of locks."""
         self.new_holders: set[int] = set()
         """The numbers of tasks that have got their key. A row that was read earlier still shows them as blocked."""
+
+    def preferring_indexes(self) -> AbstractContextManager[None]:
+        """Set up the planner for a lookup, in work that may have begun without `by_index`."""
+        begin = self.connection.get_execution_options().get(BEGIN_OPTION)
+        return self.backend.own_settings(self.connection, Caller(), by_index=begin is None or not begin.by_index)
 
     def announce(self, topic: str) -> None:
         """Wake those who watch a topic, when this transaction has committed."""

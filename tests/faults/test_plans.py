@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import sqlalchemy as sa
 
-from recovery import App, Message, Queue, Receipt, open_engine
+from recovery import App, Message, Queue, Receipt, ReceiptRepository, Receiver, open_engine
 from recovery.model.exchange import Action, Exchange, Update
 from recovery.testing import run_claimable
 from recovery.worker.dispatcher import Dispatcher
@@ -233,6 +233,34 @@ def test_14_15_notices_and_schedules_read_no_finished_work(backend, engine, data
         Dispatcher(queue, chat, recipients=["boss"], questions=True).run(drain=True)
         assert queue.explain(queue.schedules()[0].question).notice.state == "sent"
     assert not found
+
+
+@pytest.mark.slow
+def test_9_20_a_duplicate_is_found_by_its_index(backend, engine, database_url, clock):
+    """Also by a plan that dates from when the tables were small."""
+    queue = Queue(engine, **SETTINGS, clock=clock)
+    receiver = Receiver(engine)
+
+    def store(name):
+        with engine.begin() as connection:
+            queue.on(connection).receive(envelope(name), AUTH)
+            ReceiptRepository(connection).accept(name, "{}", lambda *_: None)
+        receiver.accept(name, "{}")
+
+    store("first")
+    analyse(engine)
+    for number in range(30):
+        store(str(number // 2))
+    fill(engine)
+    run_script(
+        database_url,
+        "INSERT INTO receipts (reply_id, content_hash, payload, received_at)"
+        f" SELECT 'reply ' || n, '', '', 0 FROM {NUMBERS[backend].replace(':last', str(1_000_000 + ROWS))};",
+    )
+    with rows_read(engine) if backend == "postgresql" else long_statements(engine) as scans:
+        store("last")
+        store("last")
+    assert not scans
 
 
 @contextlib.contextmanager
