@@ -1,6 +1,7 @@
 """Clause 9.4 on the engines that applications have: `on` takes each as it is, and a rollback takes the task back."""
 
 import contextlib
+import fcntl
 import logging
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from recovery import (
     SchemaMismatch,
     StatementFailed,
     Unavailable,
+    migrate,
     open_engine,
     prepare_engine,
 )
@@ -363,3 +365,17 @@ def test_9_4_a_thousand_transactions_beside_a_busy_worker(database_url, engine):
         finally:
             worker.terminate()
     assert (number, counts.open["pending"] >= 500, counts.ended["done"] > done_before) == (1000, True, True)
+
+
+@on_engines(*(kind for kind in SQLITE if "prepare" in kind))
+@pytest.mark.parametrize("is_open_elsewhere", [False, True])
+def test_9_4_a_connection_that_is_older_than_wal_takes_the_write_lock(make_engine, kind, tmp_path, is_open_elsewhere):
+    url = f"sqlite:///{tmp_path}/new.db"
+    engine = make_engine(kind, url)
+    migrate(engine)
+    with engine.begin() as connection, Queue.open(url) as queue:
+        if not is_open_elsewhere:
+            queue.close()
+        connection.exec_driver_sql("CREATE TABLE orders (id TEXT)")
+        with (tmp_path / "new.db-wal").open() as log, pytest.raises(BlockingIOError):
+            fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)

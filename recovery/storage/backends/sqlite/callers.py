@@ -8,6 +8,7 @@ Before its first write it takes the library's write lock, which still keeps othe
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import Any, Final
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -18,7 +19,7 @@ from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends.base import is_autocommit
 from recovery.storage.backends.sqlite import write_lock
 from recovery.storage.backends.sqlite.drivers import BUSY, execute, in_transaction, sleep_of, try_to_begin
-from recovery.storage.backends.sqlite.locks import FILES, LockedFiles
+from recovery.storage.backends.sqlite.locks import FILES, lock_if_wal
 
 WRITES: Final = re.compile(
     r"""(?:\s|--[^\n]*|/\*.*?\*/)*+
@@ -32,7 +33,10 @@ NO_TRANSACTION: Final = (
     "This engine's driver is in autocommit mode, so a rollback would not take the task back. Remove "
     "isolation_level=None or autocommit=True from its connections, or send BEGIN in a listener for the event `begin`."
 )
+PATH: Final = "recovery.path"
+"""Where a connection of a prepared engine keeps the name of its file."""
 
+_older_than_wal: WeakSet[sa.Connection] = WeakSet()
 _listened_to: WeakSet[sa.Connection] = WeakSet()
 _newer_savepoints: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 """For each transaction that is kept open, how many of its open savepoints are newer than that."""
@@ -44,14 +48,30 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
     is_locked = write_lock.locked_log(driver) is not None
     if (is_locked and in_transaction(driver)) or not (write := WRITES.match(statement)) or is_autocommit(connection):
         return
-    files: LockedFiles | None = connection.info.get(FILES)
-    if files is not None and not (is_locked or write["savepoint"]):
-        _lock_for_writing(connection, driver, files, statement)
+    if PATH in connection.info and not (is_locked or write["savepoint"]):
+        if FILES not in connection.info and connection not in _older_than_wal:
+            _older_than_wal.add(connection)
+            sa.event.listen(connection, "after_cursor_execute", _lock_after_write)
+        if FILES in connection.info or Path(f"{connection.info[PATH]}-wal").exists():
+            _lock_for_writing(connection, driver, statement)
     if not in_transaction(driver):
         execute(driver, "BEGIN")
 
 
-def _lock_for_writing(connection: sa.Connection, driver: Any, files: LockedFiles, statement: str) -> None:
+def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
+    """Catch up on a connection that is older than the switch to WAL.
+
+    It learns of the switch only by using the file. If it read before its write, it could not wait for other writers.
+    """
+    driver: Any = connection.connection.dbapi_connection
+    write = WRITES.match(statement)
+    if write and not write["savepoint"] and FILES not in connection.info and in_transaction(driver):
+        lock_if_wal(driver, connection.info)
+        if FILES in connection.info and write_lock.locked_log(driver) is None:  # The write has created the log.
+            _lock_for_writing(connection, driver, statement)
+
+
+def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) -> None:
     """Wait as long as SQLite would, and fail with the same error: the statement may be the application's own."""
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
     execute(driver, "PRAGMA busy_timeout = 0")
@@ -60,7 +80,7 @@ def _lock_for_writing(connection: sa.Connection, driver: Any, files: LockedFiles
         return in_transaction(driver) or try_to_begin(driver)
 
     try:
-        write_lock.lock(driver, files.path, timeout_ms / 1000, begin, sleep_of(connection))
+        write_lock.lock(driver, connection.info[PATH], timeout_ms / 1000, begin, sleep_of(connection))
     except Busy:
         error: Any = connection.dialect.loaded_dbapi.OperationalError("database is locked")
         error.sqlite_errorcode, error.sqlite_errorname = BUSY, "SQLITE_BUSY"

@@ -28,9 +28,10 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from recovery.errors import Busy, Unavailable
+from recovery.storage.backends.sqlite.drivers import execute, path_of
 from recovery.storage.backends.sqlite.forks import Children, alone, no_fork
 from recovery.storage.forks import call_after_fork
 
@@ -87,6 +88,13 @@ _reads: set[object] = set()
 _restore_count = 0
 _thread = threading.local()
 call_after_fork(_reads.clear)
+
+
+def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
+    """If the database is in WAL mode by now, lock its files, and note them in the connection's `info`."""
+    execute(driver, "PRAGMA schema_version")  # A connection learns of a new journal mode only when it reads.
+    if execute(driver, "PRAGMA journal_mode")[0] == "wal":
+        info[FILES] = lock_files(path_of(driver))
 
 
 def lock_files(path: str) -> LockedFiles:
