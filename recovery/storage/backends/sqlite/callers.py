@@ -74,12 +74,12 @@ def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *
 def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) -> None:
     """Wait as long as SQLite would, and fail with the same error: the statement may be the application's own."""
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
-    execute(driver, "PRAGMA busy_timeout = 0")
 
     def begin(_has_waited: bool) -> bool:
         return in_transaction(driver) or try_to_begin(driver)
 
     try:
+        execute(driver, "PRAGMA busy_timeout = 0")
         write_lock.lock(driver, connection.info[PATH], timeout_ms / 1000, begin, sleep_of(connection))
     except Busy:
         error: Any = connection.dialect.loaded_dbapi.OperationalError("database is locked")
