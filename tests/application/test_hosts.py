@@ -5,6 +5,8 @@ import contextlib
 import gc
 import itertools
 import random
+import subprocess
+import sys
 import types
 
 import pytest
@@ -13,6 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from recovery import InboxRepository, PayloadCollision, Queue, Settings, TaskRepository, migrate, prepare_engine
+from tests.plugins.databases import only_sqlite
 from tests.plugins.seeds import new_seeds
 
 SHOP = Settings(principal="shop")
@@ -148,3 +151,25 @@ def test_9_4_a_request_is_cancelled_at_each_await(backend, database_url, seed):
             await engine.dispose()
 
     asyncio.run(main())
+
+
+GREEN_WRITERS = """
+import _thread, sys, time, gevent.thread, recovery
+{patch}
+queue = recovery.Queue.open(sys.argv[1], principal="shop", busy_seconds=5)
+with queue.engine.begin() as connection:
+    queue.on(connection).send("default", dict(), message_id="first")
+    second = gevent.spawn(queue.send, "default", dict(), message_id="second")
+    gevent.sleep(0.05)
+second.get()
+"""
+
+
+@pytest.mark.slow
+@only_sqlite
+@pytest.mark.parametrize("threads", ["", "_thread.start_new_thread = gevent.thread.start_new_thread"])
+def test_9_9_a_green_thread_lets_the_holder_of_the_lock_run(database_url, threads):
+    """The program patches the standard library as eventlet does, without `gevent.monkey`."""
+    program = GREEN_WRITERS.format(patch=f"time.sleep = gevent.sleep\n{threads}")
+    subprocess.run([sys.executable, "-c", program, database_url], check=True, timeout=60)
+    assert stored_ids(database_url) == {"first", "second"}
