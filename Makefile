@@ -2,7 +2,7 @@
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup demo test test-slow release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
+.PHONY: help setup demo test test-slow test-sqlalchemy-2.0 release-check proof torture hosts check docs reference screenshots format bench bench-peers bench-claims baselines lock wheel clean FORCE
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -22,7 +22,7 @@ export PYTHONDONTWRITEBYTECODE :=
 RIGHT_VERSION := import sys; sys.exit(sys.version_info < (3, 11))
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z0-9.-]+:.*## / {printf "  make %-20s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 setup: $(STAMP) ## make .venv with all extras and tools; does nothing until pyproject.toml or the lock changes
 
@@ -75,6 +75,14 @@ test: setup ## run every clause and the races on SQLite and PostgreSQL (5 minute
 
 test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs (11 minutes; see CONTRIBUTING.md)
 	$(PYTEST) -n 4 -m "slow and not release" $(TESTS) $(OR_NONE)
+
+# The latest 2.0 goes into a folder of its own, which hides the locked release.
+OLDER := $(CURDIR)/$(VENV)/sqlalchemy-2.0
+CALLERS := drivers engines hosts joining repositories transaction_managers
+
+test-sqlalchemy-2.0: setup ## run the tests of callers' connections with SQLAlchemy 2.0 (1 minute)
+	$(BIN)/python -m pip install --quiet --upgrade --no-deps --target '$(OLDER)' 'sqlalchemy==2.0.*'
+	PYTHONPATH='$(OLDER)' $(PYTEST) -n 2 $(CALLERS:%=tests/application/test_%.py) $(TESTS)
 
 release-check: $(PARTS:%=release-check-%) ## run all other tests (42 minutes; one part: release-check-PART; SEED=)
 
