@@ -45,6 +45,7 @@ def stored_ids(url):
         return {task.message_id for task in queue.tasks(limit=1000)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, *new_seeds(30)])
 def test_9_21_random_hosts(backend, request, seed):
     """On SQLite, the engine creates the file, and another connection switches it to WAL at some point."""
@@ -111,7 +112,7 @@ def cancelled_at(number, coroutine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, *new_seeds(6)])
+@pytest.mark.parametrize("seed", [1, 2, *new_seeds(6)])
 def test_9_4_a_request_is_cancelled_at_each_await(backend, database_url, seed):
     chance = random.Random(seed)
     driver = "aiosqlite" if backend == "sqlite" else chance.choice(["asyncpg", "psycopg"])
