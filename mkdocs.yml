@@ -21,6 +21,7 @@ nav:
   - Database:
       - docs/database/choose.md
       - docs/database/migrate.md
+      - docs/database/repositories.md
       - docs/database/sqlalchemy.md
       - docs/database/broker.md
       - docs/database/benchmarks.md

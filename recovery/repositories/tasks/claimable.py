@@ -14,6 +14,9 @@ In its plain form, it is:
 The claim marks these rows as running in the same transaction. Until it commits, other claims skip them; afterwards they
 are no longer pending. SQLite has no row locks and omits the last line: there, a claim holds the only write lock.
 
+Several queues are searched without locks. Each row that the search finds is then locked, and its conditions are checked
+again in the locking SELECT. Safety rests on that second check: another claim may have taken the row in between.
+
 Each addition keeps the query from reading rows that it cannot take, or saves a statement:
 
 - The CTE `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
