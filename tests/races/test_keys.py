@@ -1,5 +1,6 @@
 """Senders and workers want the same key (section 12)."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -146,3 +147,25 @@ def test_12_11_an_open_send_does_not_hide_a_task_that_has_reached_its_longest_wa
     with engine.begin() as connection:
         send(queue.on(connection), if_open="debounce", delay=5)
         assert other.claim("w").task_id == first
+
+
+@only_postgresql
+@pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
+def test_12_7_the_end_of_a_task_waits_in_line_with_the_senders(queue, other, engine, rounds):
+    """Senders that overlap never leave the key free, so a worker that only tried it briefly would never get it."""
+    long_waits = (
+        "SELECT count(*) FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.2 s'"
+        " AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+    )
+    for number in range(rounds):
+        send(queue, f"holder {number}")
+        with ThreadPoolExecutor(1) as pool:
+            with engine.begin() as connection:
+                send(queue.on(connection), f"next {number}")
+                draining = pool.submit(Worker(other, lambda payload: 1).run, drain=True)
+                until = time.monotonic() + PATIENCE_SECONDS
+                while not connection.exec_driver_sql(long_waits).scalar():
+                    assert time.monotonic() < until
+                    time.sleep(0.01)
+            draining.result(PATIENCE_SECONDS)
+    assert {(task.state, task.attempts) for task in queue.tasks(limit=200)} == {("done", 1)}
