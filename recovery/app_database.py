@@ -6,7 +6,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import cache, partial, partialmethod
@@ -21,7 +21,7 @@ from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
 from recovery.queue.methods import Methods
 from recovery.queue.places import check_test_bind, default_schemas
-from recovery.storage.backends import backend_of
+from recovery.storage.backends import backend_of, is_url_of
 from recovery.storage.forks import notice_fork, reset_after_fork
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
@@ -65,6 +65,8 @@ def sending_to(queue: Queue) -> Iterator[None]:
 class AppDatabase:
     """Finds the queue of an App at each send, and opens it at the first. Any thread may use this."""
 
+    _named_engine: sa.Engine | None = None
+    """Keeps the engine whose URL is also the App's, because the queue for that URL lasts as long as the App."""
     served: Queue | None = None
     """In a process of `recovery work`: the worker's queue, which has the App's settings unless flags have won."""
 
@@ -210,13 +212,31 @@ class AppDatabase:
             url = self.url or url_or_default(None)
             return self._opened(self._by_url, url, self, lambda: url)
         engine = engine_of(factory)
-        return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine))
+        return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
-    def _opened(self, queues: Any, key: object, owner: object, url_of: Callable[[], str | sa.URL]) -> Queue:
+    def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
+        """Return the engine of the App's sessions, if this is its URL."""
+        with suppress(Exception):  # An App with `url` needs no working factory in order to send.
+            if (factory := self._session()) is not None and is_url_of(engine := engine_of(factory), url):
+                return engine
+        return None
+
+    def _opened(
+        self,
+        queues: Any,
+        key: object,
+        owner: object,
+        url_of: Callable[[], str | sa.URL],
+        engine: sa.Engine | None = None,
+    ) -> Queue:
         with self._opening:
             if key not in queues:
                 url = url_of()
                 queues[key] = Queue.open(url, lazy=True, **({} if is_service(url) else self.settings))
+                if engine is None:
+                    engine = self._named_engine = self._engine_with(url)
+                if engine is not None:
+                    backend_of(engine).connect_like(queues[key].engine, engine)
                 weakref.finalize(owner, queues[key].close)
             queue: Queue = queues[key]
             return queue

@@ -62,6 +62,8 @@ def test_expire_pool(plain_engine):
 def test_engine_options():
     engine = sa.create_engine("sqlite://", connect_args={"timeout": 7}, isolation_level="AUTOCOMMIT")
     assert (internals.connect_arguments(engine)["timeout"], internals.isolation_level(engine)) == (7, "AUTOCOMMIT")
+    sa.event.listen(engine, "do_connect", listener := lambda *_: None)
+    assert internals.connect_listeners(engine.dialect) == [listener]
     assert not internals.has_connected(engine)
     with engine.connect() as connection:
         assert internals.has_connected(engine)

@@ -19,7 +19,9 @@ from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
+from recovery.storage.backends import backend_of, is_url_of, lend_credentials, parse_url
 from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, data_folder, hide_urls, is_service
+from recovery.storage.urls import read_url
 from recovery.worker.loop import logger
 from recovery.worker.pool.processes import Note
 
@@ -35,6 +37,8 @@ class Place(NamedTuple):
 
     url: str
     settings: dict[str, Any]
+    needs_app: bool = False
+    """Whether the App's engine has TLS settings or credentials that the URL lacks."""
 
 
 class ServedApp:
@@ -69,6 +73,8 @@ class ServedApp:
             return self._app
         self._app = app = load_app(self._name)
         if self._place is not None:
+            if self._place.needs_app:
+                self._borrow_credentials(app, self._place.url)
             hide_urls(self._place.url)
             return app
         # The import may have loaded these from a file, and the other processes need them too.
@@ -76,6 +82,7 @@ class ServedApp:
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
         self._sending_url = self._url_of_senders(app)
         place = self._place_of(app)
+        place = place._replace(needs_app=self._borrow_credentials(app, place.url))
         self._move_to(place)
         if is_first and (data := pickle.dumps((place, variables))) != self._note.read():
             self._note.write(data)
@@ -94,6 +101,8 @@ class ServedApp:
                 self._move_to(place)
             else:
                 time.sleep(WAIT_SECONDS)
+        if self._place.needs_app:
+            self.load()
         queue = open_with_retry(Queue, self._place.url, **self._place.settings)
         if self._must_compare and self._app is not None:
             self._must_compare = False
@@ -138,6 +147,18 @@ class ServedApp:
         file = data_folder() / "recovery.db"
         # Like `load_dotenv`, prefer the shell's variable, which was hidden from the import.
         return self._shell_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
+
+    def _borrow_credentials(self, app: App, url: str) -> bool:
+        """If one of the App's engines has this URL, connect as it does. Return whether the URL alone is not enough."""
+        if read_url(url).get_backend_name() != "postgresql":
+            return False
+        for factory in filter(None, dict.fromkeys([app.session, *self._factories(app)])):
+            with suppress(Exception):  # See `_url_of_sessions`.
+                if is_url_of(engine := _engine_in_contexts(app, factory), url):
+                    lend_credentials(engine, url)
+                    has_arguments = parse_url(url) == parse_url(url_of_engine(engine))
+                    return backend_of(engine).needs_code_to_connect(engine) or not has_arguments
+        return False
 
     def _factories(self, app: App) -> list[SessionFactory]:
         """Return the factories of the functions with `session=True` that this worker serves."""

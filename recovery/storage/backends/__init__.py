@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import sqlalchemy as sa
@@ -51,6 +52,8 @@ __all__ = [
     "is_database_error",
     "is_in_memory",
     "is_prepared",
+    "is_url_of",
+    "lend_credentials",
     "open_async_engine",
     "open_engine",
     "original",
@@ -67,6 +70,7 @@ __all__ = [
 
 E = TypeVar("E", bound="sa.Engine | AsyncEngine")
 _BACKENDS: Final[dict[str, Backend]] = {"sqlite": SQLite(), "postgresql": PostgreSQL()}
+_lenders: Final[dict[sa.URL, sa.Engine]] = {}
 _MAY_COMMIT: Final = "recovery.may_commit"
 
 
@@ -104,7 +108,22 @@ def open_engine(
     parsed = parse_url(url)
     backend = backend_of_url(parsed)
     busy_seconds = as_seconds(busy_seconds)
-    return prepare_engine(backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds))
+    engine = backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds)
+    if parsed in _lenders:
+        backend.connect_like(engine, _lenders[parsed])
+    return prepare_engine(engine)
+
+
+def lend_credentials(engine: sa.Engine, url: str) -> None:
+    """In a worker's process: from now on, whatever opens `url` connects as the application's engine does."""
+    _lenders[parse_url(url)] = engine
+
+
+def is_url_of(engine: sa.Engine, url: str | sa.URL) -> bool:
+    """Whether a URL is the engine's own, apart from its driver, with or without the engine's `connect_args`."""
+    with suppress(Misconfigured):  # The URL of a service, or an engine that the queue cannot use.
+        return parse_url(url) in (parse_url(engine.url), parse_url(backend_of(engine).url_of(engine)))
+    return False
 
 
 def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Duration = BUSY_SECONDS) -> AsyncEngine:

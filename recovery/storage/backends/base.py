@@ -122,6 +122,14 @@ class Backend(Protocol):
         """Return the URL by which a queue reaches the database of a caller's engine. Raises Misconfigured."""
         ...
 
+    def connect_like(self, own: sa.Engine, engine: sa.Engine) -> None:
+        """Give the new connections of `own` the TLS settings and the credentials of a caller's engine."""
+        ...
+
+    def needs_code_to_connect(self, engine: sa.Engine) -> bool:
+        """Whether the caller's code supplies some of them, so that `url_of` is not enough."""
+        ...
+
     def check_engine(self, engine: sa.Engine) -> None:
         """Raise Misconfigured for a caller's engine that cannot be used."""
         ...

@@ -1,0 +1,178 @@
+"""Connect as an application's engine does: with its TLS settings and credentials, translated for libpq."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+import re
+import ssl
+import weakref
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.errors import Misconfigured, Unavailable
+from recovery.storage import sqlalchemy_internals
+from recovery.storage.log import warn_once
+
+RENAMED: Final = {"database": "dbname", "timeout": "connect_timeout"}
+ONLY_FOR_THE_APPLICATION: Final = frozenset(
+    {
+        *("autocommit", "client_encoding", "connection_factory", "context", "cursor_factory", "prepare_threshold"),
+        *("row_factory", "async_fallback", "command_timeout", "connection_class", "loop", "record_class"),
+        *("max_cacheable_statement_size", "max_cached_statement_lifetime", "statement_cache_size"),
+        *("prepared_statement_cache_size", "prepared_statement_name_func"),
+        *("jit", "timezone", "statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout"),
+    }
+)
+"""Arguments and server settings that the queue does not need, or chooses itself."""
+SAME_IN_ASYNCPG: Final = frozenset(
+    {"host", "port", "user", "password", "passfile", "service", "target_session_attrs", "krbsrvname", "gsslib"}
+)
+REMEDY: Final = (
+    "Give the queue a URL with all that it needs, such as "
+    'App(url="postgresql://user@host/name?sslmode=verify-full&sslrootcert=/path/ca.pem").'
+)
+UNREADABLE_CONTEXT: Final = (
+    f"Your engine verifies the server with an SSLContext, which the queue's own connections cannot use. {REMEDY}"
+)
+OWN_CODE: Final = (
+    "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects). "
+    f"The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
+)
+
+
+def url_with_arguments(engine: sa.Engine) -> sa.URL:
+    """Return the engine's URL with those of its `connect_args` that a URL can hold."""
+    url = engine.url
+    arguments = sqlalchemy_internals.connect_arguments(engine)
+    if arguments is None and not (url.database or url.query):
+        raise Misconfigured("Your engine makes its connections with creator=, so name its database with url=.")
+    in_url, _ = _for_libpq(engine.dialect, engine.dialect.create_connect_args(url)[1])
+    options, _ = _for_libpq(engine.dialect, arguments or {})
+    added = {name: value for name, value in options.items() if in_url.get(name) != value}
+    return url.difference_update_query(["ssl"] if "sslmode" in added else []).update_query_dict(added)
+
+
+def needs_code(engine: sa.Engine) -> bool:
+    """Whether the application's code supplies arguments for each connection, so that no URL can hold them."""
+    arguments = sqlalchemy_internals.connect_arguments(engine) or {}
+    return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
+
+
+def connect_like(own: sa.Engine, engine: sa.Engine) -> None:
+    """Give each new connection of `own` the arguments that `engine` would use then. This keeps no `engine` alive."""
+    arguments = sqlalchemy_internals.connect_arguments(engine)
+    dialect_of = weakref.ref(engine.dialect)
+
+    @sa.event.listens_for(own, "do_connect")
+    def add_arguments(_dialect: object, record: object, _positional: object, own_arguments: dict[str, Any]) -> None:
+        if (dialect := dialect_of()) is None:
+            raise Misconfigured("The engine for which this queue was opened no longer exists. Open a new queue.")
+        if arguments is None:
+            warn_once(OWN_CODE)
+            return
+        try:
+            current = _current_arguments(dialect, record, dict(arguments))
+        except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
+            raise Unavailable(
+                f"Your engine's do_connect listener or password function raised {type(error).__name__}. Nothing was "
+                "changed. Call again."
+            ) from error
+        if isinstance(context := current.get("ssl"), ssl.SSLContext) and context.verify_mode != ssl.CERT_NONE:
+            raise Misconfigured(UNREADABLE_CONTEXT)
+        options, dropped = _for_libpq(dialect, current)
+        if dropped:
+            warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
+        own_arguments.update(options)
+
+
+def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
+    """Run the application's listeners and its password function, which expect the arguments of its own driver."""
+    positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
+
+    def call_listeners() -> None:
+        for listener in sqlalchemy_internals.connect_listeners(dialect):
+            if (connection := listener(dialect, record, positional, arguments)) is not None:
+                connection.close()
+                warn_once(OWN_CODE)
+                return
+
+    async def call_in_loop() -> None:
+        from sqlalchemy.util import greenlet_spawn
+
+        await greenlet_spawn(call_listeners)
+        if callable(arguments.get("password")):
+            password = arguments["password"]()
+            arguments["password"] = await password if inspect.isawaitable(password) else password
+
+    if dialect.is_async and (sqlalchemy_internals.connect_listeners(dialect) or callable(arguments.get("password"))):
+        with ThreadPoolExecutor(1) as thread:  # This thread may have a running event loop.
+            thread.submit(copy_context().run, lambda: asyncio.run(call_in_loop())).result()
+    else:
+        call_listeners()
+    return {"dsn": next(iter(positional), None), **arguments}
+
+
+def _for_libpq(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> tuple[dict[str, str], list[str]]:
+    """Return libpq's options for a driver's arguments, and the names of those that cannot be translated."""
+    remaining = {name: value for name, value in arguments.items() if value is not None}
+    options = _dsn_options(remaining.pop("dsn", "") or remaining.pop("conninfo", ""))
+    dropped = []
+    for name, value in remaining.items():
+        if name == "ssl":
+            options |= _tls_options(value)
+        elif name == "direct_tls":
+            options |= {"sslnegotiation": "direct"} if value else {}
+        elif name == "server_settings":
+            options |= _server_options(value)
+            dropped += sorted(value.keys() - {"application_name", "role", "search_path"})
+        elif callable(value) or (dialect.driver == "asyncpg" and name not in {*SAME_IN_ASYNCPG, *RENAMED}):
+            dropped.append(name)
+        elif name not in ONLY_FOR_THE_APPLICATION:
+            options[RENAMED.get(name, name)] = _as_text(value)
+    return options, [name for name in dropped if name.lower() not in ONLY_FOR_THE_APPLICATION]
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, list | tuple):
+        return ",".join(map(str, value))
+    return str(math.ceil(value) if isinstance(value, float) else value)
+
+
+def _dsn_options(dsn: str) -> dict[str, str]:
+    try:
+        import psycopg
+    except ImportError:  # Then the queue makes no connections of its own.
+        return {}
+    with suppress(psycopg.Error):  # Its text may quote the password.
+        return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(dsn).items()}
+    raise Misconfigured(f"The queue cannot read the dsn in your engine's connect_args. {REMEDY}")
+
+
+def _tls_options(value: Any) -> dict[str, str]:
+    """Translate asyncpg's `ssl`."""
+    if isinstance(value, ssl.SSLContext):
+        options = {"sslmode": "require" if value.verify_mode == ssl.CERT_NONE else "verify-full"}
+        if value.minimum_version == ssl.TLSVersion.TLSv1_3:
+            options["ssl_min_protocol_version"] = "TLSv1.3"
+        return options
+    if value is True:  # The OpenSSL in psycopg's wheels may not find the system's certificates by itself.
+        return {"sslmode": "verify-full", "sslrootcert": ssl.get_default_verify_paths().cafile or "system"}
+    return {"sslmode": "disable" if value is False else str(getattr(value, "name", value)).replace("_", "-")}
+
+
+def _server_options(settings: Mapping[str, str]) -> dict[str, str]:
+    """Translate asyncpg's `server_settings`: only those that the queue needs, because a pooler may refuse `options`."""
+    escaped = {
+        name: re.sub(r"[\\\s]", r"\\\g<0>", settings[name]) for name in ("role", "search_path") if name in settings
+    }
+    options = {"options": " ".join(f"-c {name}={value}" for name, value in escaped.items())} if escaped else {}
+    if "application_name" in settings:
+        options["application_name"] = settings["application_name"]
+    return options

@@ -1,0 +1,140 @@
+"""The queue's own connections have the TLS settings and the credentials of the application's engine (clause 9.22)."""
+
+import asyncio
+import ssl
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+
+from recovery import App, AsyncQueue, Misconfigured, Queue, Unavailable
+from tests.plugins.databases import only_postgresql
+from tests.proof.test_docs import run
+
+pytestmark = only_postgresql
+
+
+@pytest.fixture
+def url(database_url, engine):
+    with engine.connect() as connection:
+        if connection.exec_driver_sql("SHOW ssl").scalar() == "on":
+            pytest.skip("needs a server without TLS")
+    return sa.make_url(database_url)
+
+
+@pytest.fixture
+def make_app():
+    """Makes an App on an engine with these `connect_args`, and a task function of it."""
+    apps = []
+
+    def make(url, driver, /, arguments=None, listener=None, **options):
+        is_async = driver == "asyncpg"
+        create = create_async_engine if is_async else sa.create_engine
+        engine = create(url.set(drivername=f"postgresql+{driver}"), connect_args=arguments or {})
+        if listener is not None:
+            sa.event.listen(getattr(engine, "sync_engine", engine), "do_connect", listener)
+        app = App(session=(async_sessionmaker if is_async else sessionmaker)(engine), principal="shop", **options)
+        apps.append(app)
+        return app, app.task(lambda: None, name="charge")
+
+    yield make
+    for app in apps:
+        app.get_queue().engine.dispose()
+
+
+def unverified_context():
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+@pytest.mark.parametrize(
+    ("driver", "arguments"),
+    [
+        *(("asyncpg", {"ssl": value}) for value in ("require", True, unverified_context())),
+        ("psycopg", {"sslmode": "require"}),
+        ("psycopg2", {"dsn": "sslmode=require"}),
+    ],
+)
+def test_9_22_a_demand_for_tls_is_kept(url, make_app, driver, arguments):
+    """Whether it is in `connect_args` or comes from a listener, and also if the App repeats the engine's URL."""
+    for _, charge in (
+        make_app(url, driver, arguments),
+        make_app(url, driver, arguments, url=url),
+        make_app(url, driver, listener=lambda *event: event[3].update(arguments)),
+    ):
+        with pytest.raises(Unavailable, match="TLS"):
+            charge.send()
+
+
+def test_9_22_a_context_that_verifies_is_refused(url, make_app):
+    arguments = {"ssl": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}
+    _, charge = make_app(url, "asyncpg", arguments)
+    with pytest.raises(Misconfigured, match="sslrootcert"):
+        charge.send()
+    _, charge = make_app(url, "asyncpg", arguments, url=url.update_query_dict({"sslmode": "disable"}))
+    assert not charge.send().duplicate
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_9_22_a_listener_is_asked_for_each_connection(url, make_app, driver):
+    users = []
+    _, charge = make_app(url.set(username="nobody"), driver, listener=lambda *event: event[3].update(user=users[0]))
+    with pytest.raises(Unavailable, match="raised IndexError"):
+        charge.send()
+    users.append(url.username)
+    assert not charge.send().duplicate
+
+
+def test_9_22_the_arguments_of_asyncpg_are_translated_or_warned_of(url, make_app, caplog):
+    async def password():
+        return url.password or "secret"
+
+    settings = {"search_path": "shop, public", "application_name": "shop", "jit": "off", "shop.tenant": "secret"}
+    arguments = {"password": password, "timeout": 4.5, "statement_cache_size": 0, "server_settings": settings}
+    app, charge = make_app(url._replace(password=None), "asyncpg", arguments)
+    charge.send()
+    with app.get_queue().engine.connect() as connection:
+        assert connection.exec_driver_sql("SHOW search_path").scalar() == "shop, public"
+        assert connection.connection.driver_connection.info.password == asyncio.run(password())
+    assert caplog.text.count("your engine's shop.tenant.") == 1
+    assert "secret" not in caplog.text
+
+
+def test_9_22_a_listener_that_connects_is_warned_of(url, make_app, caplog):
+    _, charge = make_app(url, "asyncpg", listener=lambda dialect, _, __, arguments: dialect.connect(**arguments))
+    charge.send()
+    assert "made by your own code" in caplog.text
+
+
+def test_9_22_an_async_queue_asks_the_listener(url):
+    engine = create_async_engine(url.set(drivername="postgresql+psycopg"))
+    sa.event.listen(engine.sync_engine, "do_connect", lambda *event: event[3].update(sslmode="require"))
+    with pytest.raises(Unavailable, match="TLS"):
+        asyncio.run(AsyncQueue(engine).tasks())
+
+
+SHOP = """
+import os, recovery, sqlalchemy as sa, sqlalchemy.orm
+engine = sa.create_engine({url!r})
+sa.event.listen(engine, "do_connect", lambda *event: event[3].update(user={user!r}))
+app = recovery.App(session=sa.orm.sessionmaker(engine), principal="shop")
+
+@app.task
+def crash():
+    with recovery.Queue.open():
+        os._exit(9)
+"""
+
+
+@pytest.mark.slow
+def test_9_22_all_processes_of_a_worker_ask_the_listener(url, tmp_path):
+    """A new process ends the attempt of one that has died."""
+    wrong = url.set(drivername="postgresql+psycopg", username="nobody").render_as_string(hide_password=False)
+    (tmp_path / "shop.py").write_text(SHOP.format(url=wrong, user=url.username))
+    with Queue.open(url, principal="shop") as queue:
+        task_id = queue.send("default", {"recovery:function": "crash"}, max_attempts=1).task_id
+        printed = run("console", "recovery work --app shop:app --drain || true", tmp_path)
+        assert (queue.task(task_id).state, "exit code 9" in printed) == ("failed", True), printed
