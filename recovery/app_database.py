@@ -21,7 +21,7 @@ from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
 from recovery.queue.methods import Methods
 from recovery.queue.places import check_test_bind, default_schemas
-from recovery.storage.backends import backend_of, is_url_of
+from recovery.storage.backends import backend_of, check_tls, is_url_of
 from recovery.storage.forks import notice_fork, reset_after_fork
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
@@ -215,11 +215,14 @@ class AppDatabase:
         return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return the engine of the App's sessions, if this is its URL."""
+        """Return the engine of the App's sessions, if this is its URL. Raises Misconfigured for a weaker URL."""
+        engine = None
         with suppress(Exception):  # An App with `url` needs no working factory in order to send.
-            if (factory := self._session()) is not None and is_url_of(engine := engine_of(factory), url):
-                return engine
-        return None
+            engine = None if (factory := self._session()) is None else engine_of(factory)
+        if engine is not None and not is_url_of(engine, url):
+            check_tls(url, engine)
+            return None
+        return engine
 
     def _opened(
         self,
@@ -232,9 +235,9 @@ class AppDatabase:
         with self._opening:
             if key not in queues:
                 url = url_of()
-                queues[key] = Queue.open(url, lazy=True, **({} if is_service(url) else self.settings))
                 if engine is None:
                     engine = self._named_engine = self._engine_with(url)
+                queues[key] = Queue.open(url, lazy=True, **({} if is_service(url) else self.settings))
                 if engine is not None:
                     backend_of(engine).connect_like(queues[key].engine, engine)
                 weakref.finalize(owner, queues[key].close)

@@ -20,7 +20,7 @@ from recovery.worker.cron import DeclaredSchedules
 from recovery.worker.loop import NO_ANSWER, logger
 
 SWEEP_SECONDS: Final = 60.0
-LAST_PURGE_SECONDS: Final = 10.0
+PURGE_SECONDS_MAX: Final = 10.0
 OVERDUE_SECONDS: Final = 86_400.0
 """A purge that runs every night leaves tasks this much older than the retention."""
 OLD_TASKS: Final = "Tasks older than %g days are still stored. To delete them, add --retention, or run: %s"
@@ -33,6 +33,8 @@ class Chores:
     """Stores and fires schedules at each whole minute, and sweeps once a minute. The service fires and sweeps too."""
 
     fires_schedules = True
+    purges = False
+    """Whether each sweep also deletes old tasks. Usually, another process does that."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue, self._clock = queue, queue.settings.clock
@@ -90,17 +92,19 @@ class Chores:
             pass
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
+        if self.purges:
+            self.purge()
         self.sweep_at = self._now() + SWEEP_SECONDS
 
     @untraced()
-    def purge_before_exit(self) -> None:
-        """Delete old tasks at the end of a run that may have been too short for the regular purge."""
+    def purge(self) -> None:
+        """Delete old tasks for a few seconds at most, and warn if some are left."""
         settings = self._queue.settings
         command = self._purge_command()
         try:
-            if not purge_briefly(database_runtime(self._queue).transactions, settings, LAST_PURGE_SECONDS):
+            if not purge_briefly(database_runtime(self._queue).transactions, settings, PURGE_SECONDS_MAX):
                 logger.warning(
-                    "Deleting old tasks takes more than %g s. To finish, run: %s", LAST_PURGE_SECONDS, command
+                    "Deleting old tasks takes more than %g s. To finish, run: %s", PURGE_SECONDS_MAX, command
                 )
         except RecoveryError as error:
             logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)

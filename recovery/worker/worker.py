@@ -215,7 +215,8 @@ class Worker(FormerWorkerMethods):
     async def _start_hooks(self) -> None:
         for hook in self.app.start_hooks:
             if (error := await call_hooks([hook])) is not None:
-                raise Misconfigured(f"An on_start hook raised {handlers.origin(error)}.") from error
+                details = f" {error}" if isinstance(error, Misconfigured) else ""  # Other texts may be secret.
+                raise Misconfigured(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
 
     async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
         try:

@@ -1,6 +1,8 @@
 """The queue's own connections have the TLS settings and the credentials of the application's engine (clause 9.22)."""
 
 import asyncio
+import contextlib
+import gc
 import ssl
 
 import pytest
@@ -89,7 +91,7 @@ def test_9_22_a_listener_is_asked_for_each_connection(url, make_app, driver):
 
 
 def test_9_22_the_arguments_of_asyncpg_are_translated_or_warned_of(url, make_app, caplog):
-    async def password():
+    def password():
         return url.password or "secret"
 
     settings = {"search_path": "shop, public", "application_name": "shop", "jit": "off", "shop.tenant": "secret"}
@@ -98,14 +100,48 @@ def test_9_22_the_arguments_of_asyncpg_are_translated_or_warned_of(url, make_app
     charge.send()
     with app.get_queue().engine.connect() as connection:
         assert connection.exec_driver_sql("SHOW search_path").scalar() == "shop, public"
-        assert connection.connection.driver_connection.info.password == asyncio.run(password())
+        assert connection.connection.driver_connection.info.password == password()
     assert caplog.text.count("your engine's shop.tenant.") == 1
     assert "secret" not in caplog.text
 
 
+def test_9_22_an_async_password_function_is_warned_of(url, make_app, caplog):
+    async def password():
+        raise AssertionError
+
+    _, charge = make_app(url, "asyncpg", {"password": password})
+    with contextlib.suppress(Unavailable):  # The server may ask for the password.
+        charge.send()
+    assert "Make it a plain function" in caplog.text
+
+
+def test_9_22_another_url_without_tls_is_refused(url):
+    engine = sa.create_engine(url.set(drivername="postgresql+psycopg"), connect_args={"sslmode": "require"})
+    app = App(session=sessionmaker(engine), url=url.update_query_dict({"connect_timeout": "5"}), principal="shop")
+    with pytest.raises(Misconfigured, match="has no sslmode"):
+        app.task(lambda: None, name="charge").send()
+
+
+LATE = """
+import recovery, sqlalchemy as sa, sqlalchemy.orm
+app = recovery.App(session=sa.orm.sessionmaker(), url={url!r}, principal="shop")
+app.on_start(lambda: app.session.configure(bind=sa.create_engine({url!r}, connect_args=dict(sslmode="require"))))
+app.task(lambda: None, name="charge")
+"""
+
+
+@pytest.mark.slow
+def test_9_22_a_worker_checks_an_engine_from_on_start(url, tmp_path):
+    text = url.set(drivername="postgresql+psycopg").render_as_string(hide_password=False)
+    (tmp_path / "shop.py").write_text(LATE.format(url=text))
+    assert "requires TLS" in " ".join(run("console", "recovery work --app shop:app --drain || true", tmp_path).split())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine 'connect' was never awaited")
 def test_9_22_a_listener_that_connects_is_warned_of(url, make_app, caplog):
     _, charge = make_app(url, "asyncpg", listener=lambda dialect, _, __, arguments: dialect.connect(**arguments))
     charge.send()
+    gc.collect()
     assert "made by your own code" in caplog.text
 
 

@@ -7,6 +7,8 @@ import pickle
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
+from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
@@ -19,7 +21,8 @@ from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
-from recovery.storage.backends import backend_of, is_url_of, lend_credentials, parse_url
+from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials
+from recovery.storage.log import warn_once
 from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, data_folder, hide_urls, is_service
 from recovery.storage.urls import read_url
 from recovery.worker.loop import logger
@@ -28,6 +31,10 @@ from recovery.worker.pool.processes import Note
 WAIT_SECONDS: Final = 0.05
 PLACE_BYTES: Final = 1_000_000
 SAME_URL_REMEDY: Final = "Give it the same URL, or leave out --url and RECOVERY_URL."
+BOUND_TOO_LATE: Final = (
+    "The worker has connected before on_start, so it does not call your engine's do_connect listener or password "
+    "function. Bind the sessions when the App is imported, or put the TLS settings and credentials into its URL."
+)
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
 """The settings that choose the tables in a database, and what overrides each."""
 
@@ -37,8 +44,10 @@ class Place(NamedTuple):
 
     url: str
     settings: dict[str, Any]
+    url_with_arguments: str | None = None
+    """If `url` is that of the App's engine: the same with the engine's `connect_args`."""
     needs_app: bool = False
-    """Whether the App's engine has TLS settings or credentials that the URL lacks."""
+    """Whether the App's code supplies TLS settings or credentials, which no URL can hold."""
 
 
 class ServedApp:
@@ -73,16 +82,16 @@ class ServedApp:
             return self._app
         self._app = app = load_app(self._name)
         if self._place is not None:
-            if self._place.needs_app:
-                self._borrow_credentials(app, self._place.url)
+            self._with_credentials(app, self._place)
             hide_urls(self._place.url)
             return app
         # The import may have loaded these from a file, and the other processes need them too.
         variables = {name: os.environ[name] for name in (*SECRET_VARIABLES, SCHEMA_VARIABLE) if name in os.environ}
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
         self._sending_url = self._url_of_senders(app)
-        place = self._place_of(app)
-        place = place._replace(needs_app=self._borrow_credentials(app, place.url))
+        place = self._with_credentials(app, self._place_of(app))
+        if place.url_with_arguments is None and read_url(place.url).get_backend_name() == "postgresql":
+            app.on_start(partial(self._check_late_engines, app, place.url))
         self._move_to(place)
         if is_first and (data := pickle.dumps((place, variables))) != self._note.read():
             self._note.write(data)
@@ -92,8 +101,12 @@ class ServedApp:
             self._on_start(place.url)
         return app
 
-    def open_queue(self) -> Queue:
-        """Open the worker's queue. A process that has not imported the App waits until the first one has."""
+    def needs_app(self) -> bool:
+        """Whether only a process that has imported the App can connect."""
+        return self._wait_for_place().needs_app
+
+    def _wait_for_place(self) -> Place:
+        """A process that has not imported the App waits until the first one has."""
         while self._place is None:
             if data := self._note.read():
                 place, variables = pickle.loads(data)
@@ -101,12 +114,17 @@ class ServedApp:
                 self._move_to(place)
             else:
                 time.sleep(WAIT_SECONDS)
-        if self._place.needs_app:
+        return self._place
+
+    def open_queue(self) -> Queue:
+        """Open the worker's queue."""
+        place = self._wait_for_place()
+        if place.needs_app:
             self.load()
-        queue = open_with_retry(Queue, self._place.url, **self._place.settings)
+        queue = open_with_retry(Queue, place.url_with_arguments or place.url, **place.settings)
         if self._must_compare and self._app is not None:
             self._must_compare = False
-            for difference in self._differences(self._app, queue, self._place.url):
+            for difference in self._differences(self._app, queue, place.url):
                 logger.warning("Warning: %s", difference)
         return queue
 
@@ -148,17 +166,37 @@ class ServedApp:
         # Like `load_dotenv`, prefer the shell's variable, which was hidden from the import.
         return self._shell_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
-    def _borrow_credentials(self, app: App, url: str) -> bool:
-        """If one of the App's engines has this URL, connect as it does. Return whether the URL alone is not enough."""
-        if read_url(url).get_backend_name() != "postgresql":
-            return False
+    def _with_credentials(self, app: App, place: Place) -> Place:
+        """If one of the App's engines has this URL, connect as it does. Raises Misconfigured for a weaker URL."""
+        engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
+        for engine, context in engines:
+            if is_url_of(engine, place.url):
+                with_arguments = _text(url_of_engine(engine))
+                for url in (place.url, with_arguments):
+                    context.run(lend_credentials, engine, url)
+                needs_app = backend_of(engine).needs_code_to_connect(engine)
+                return place._replace(url_with_arguments=with_arguments, needs_app=needs_app)
+        for engine, _ in engines:
+            check_tls(place.url, engine)
+        return place
+
+    def _check_late_engines(self, app: App, url: str) -> None:
+        """The worker has connected before `on_start`, which may have bound the sessions."""
+        for factory in filter(None, [app.session, *self._factories(app)]):
+            engine = None
+            with suppress(Exception):  # See `_url_of_sessions`.
+                engine = engine_of(factory)
+            if engine is not None:
+                check_tls(url, engine)
+                if is_url_of(engine, url) and backend_of(engine).needs_code_to_connect(engine):
+                    warn_once(BOUND_TOO_LATE)
+
+    def _engines(self, app: App) -> list[tuple[sa.Engine, Context]]:
+        engines = []
         for factory in filter(None, dict.fromkeys([app.session, *self._factories(app)])):
             with suppress(Exception):  # See `_url_of_sessions`.
-                if is_url_of(engine := _engine_in_contexts(app, factory), url):
-                    lend_credentials(engine, url)
-                    has_arguments = parse_url(url) == parse_url(url_of_engine(engine))
-                    return backend_of(engine).needs_code_to_connect(engine) or not has_arguments
-        return False
+                engines.append(_engine_in_contexts(app, factory))
+        return engines
 
     def _factories(self, app: App) -> list[SessionFactory]:
         """Return the factories of the functions with `session=True` that this worker serves."""
@@ -172,7 +210,7 @@ class ServedApp:
         if url is None and app.database.url is not None:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:
-            url = self._sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)))
+            url = self._sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)[0]))
         url = url or next(iter(self._session_urls), None) or loaded_url() or self._flags.url
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
@@ -212,21 +250,21 @@ def load_app(name: str) -> App:
 def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
     """Return None if that cannot be told yet, as when `on_start` binds them. Then the first task checks them."""
     try:
-        return _text(url_of_engine(_engine_in_contexts(app, factory)))
+        return _text(url_of_engine(_engine_in_contexts(app, factory)[0]))
     except Exception:  # noqa: BLE001 - the factory and the contexts may raise anything
         return None
 
 
-def _engine_in_contexts(app: App, factory: SessionFactory) -> sa.Engine:
+def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
     """Enter as few contexts of `around` as the sessions need to have an engine. Raises Misconfigured."""
     with ExitStack() as stack:
         for around in app.contexts:
             with suppress(Misconfigured):
-                return engine_of(factory)
+                return engine_of(factory), copy_context()
             with suppress(Exception):  # It may need a running attempt.
                 if isinstance(manager := around(), AbstractContextManager):
                     stack.enter_context(manager)
-        return engine_of(factory)
+        return engine_of(factory), copy_context()
 
 
 def _is_elsewhere(url: str, queue: Queue, *, if_unknown: bool) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import sqlalchemy as sa
@@ -47,6 +48,7 @@ __all__ = [
     "allow_commit",
     "backend_of",
     "backend_of_url",
+    "check_tls",
     "engine_without_connections",
     "engine_without_driver",
     "is_database_error",
@@ -70,7 +72,7 @@ __all__ = [
 
 E = TypeVar("E", bound="sa.Engine | AsyncEngine")
 _BACKENDS: Final[dict[str, Backend]] = {"sqlite": SQLite(), "postgresql": PostgreSQL()}
-_lenders: Final[dict[sa.URL, sa.Engine]] = {}
+_lenders: Final[dict[sa.URL, tuple[sa.Engine, Context]]] = {}
 _MAY_COMMIT: Final = "recovery.may_commit"
 
 
@@ -110,13 +112,19 @@ def open_engine(
     busy_seconds = as_seconds(busy_seconds)
     engine = backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds)
     if parsed in _lenders:
-        backend.connect_like(engine, _lenders[parsed])
+        backend.connect_like(engine, *_lenders[parsed])
     return prepare_engine(engine)
 
 
 def lend_credentials(engine: sa.Engine, url: str) -> None:
     """In a worker's process: from now on, whatever opens `url` connects as the application's engine does."""
-    _lenders[parse_url(url)] = engine
+    _lenders[parse_url(url)] = engine, copy_context()  # Its listeners may need the current Flask application.
+
+
+def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
+    """Raise Misconfigured if `url` could connect to an engine's server without the TLS that the engine requires."""
+    if read_url(url).get_backend_name() == engine.dialect.name:
+        backend_of(engine).check_tls(parse_url(url), engine)
 
 
 def is_url_of(engine: sa.Engine, url: str | sa.URL) -> bool:

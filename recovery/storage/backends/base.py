@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
+from contextvars import Context
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 from weakref import WeakSet
@@ -122,7 +123,11 @@ class Backend(Protocol):
         """Return the URL by which a queue reaches the database of a caller's engine. Raises Misconfigured."""
         ...
 
-    def connect_like(self, own: sa.Engine, engine: sa.Engine) -> None:
+    def check_tls(self, url: sa.URL, engine: sa.Engine) -> None:
+        """Raise Misconfigured if a URL could connect without the TLS that a caller's engine requires."""
+        ...
+
+    def connect_like(self, own: sa.Engine, engine: sa.Engine, context: Context | None = None) -> None:
         """Give the new connections of `own` the TLS settings and the credentials of a caller's engine."""
         ...
 

@@ -97,7 +97,8 @@ class WorkerPool:
     """Runs workers in processes of their own, and ends the attempts of those that die.
 
     Each process calls these functions for itself, so the user's code is never imported in the parent. A worker process
-    calls `load_app(is_first)` before `open_queue`, because an App may name the database.
+    calls `load_app(is_first)` before `open_queue`, because an App may name the database. If connecting `needs_app`, the
+    first worker deletes old tasks itself, so that no other process has to import the App every minute.
     """
 
     def __init__(
@@ -108,7 +109,9 @@ class WorkerPool:
         make_handler: Callable[[Queue], Handler | App],
         make_reporter: Callable[[], Reporter],
         load_app: Callable[[bool], object] = bool,
+        needs_app: Callable[[], bool] = bool,
     ) -> None:
+        self._needs_app = needs_app
         self._config, self._open_queue, self._load_app = config, open_queue, load_app
         self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
         self._make_handler, self._make_reporter = make_handler, make_reporter
@@ -136,7 +139,7 @@ class WorkerPool:
             for number in range(1, self._config.concurrency + 1)
         ]
         if self._config.purges:
-            jobs.append(purge_job(self._open_queue))
+            jobs.append(purge_job(self._open_queue, is_skipped=self._needs_app))
         if (address := self._config.metrics_address) is not None:
             jobs.append(
                 Job(lambda _: metrics.serve(self._open_queue, address, self._pipe, self._pulses), every_seconds=1.0)
@@ -164,6 +167,7 @@ class WorkerPool:
                 self._pipe.announce(worker.slots)
             if config.reload:
                 threading.Thread(target=_retire_on_change, args=[worker, reporter], daemon=True).start()
+            worker.chores.purges = config.purges and number == 1 and self._needs_app()
             worker.on_stuck = partial(_kill_process, worker)
             worker.execution_state.tasks_left = config.max_tasks or math.inf
             if worker.execution_state.slot_count == 1:  # With more, a program may belong to any attempt.
@@ -189,7 +193,7 @@ class WorkerPool:
 
     def _see_to_old_tasks(self, worker: Worker) -> None:
         if self._config.purges:
-            worker.chores.purge_before_exit()
+            worker.chores.purge()
         elif self._config.drain:
             worker.chores.warn_of_old_tasks()
 
@@ -314,12 +318,14 @@ def _collect_garbage_rarely(slot_count: int) -> None:
         gc.set_threshold(gc.get_threshold()[0] + OBJECTS_PER_SLOT * slot_count)
 
 
-def purge_job(open_queue: Callable[[], Queue]) -> Job:
+def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool] = bool) -> Job:
     """Return the job that deletes old tasks every minute, and old receipts every hour."""
     receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
 
     @untraced()
     def purge(_: Note) -> int:
+        if is_skipped():
+            return 0
         with open_queue() as queue, suppress(*NO_ANSWER):  # In a minute, it goes on.
             if queue.runtime.is_service:  # That was not known before the App was imported.
                 return 0

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import math
+import os
 import re
 import ssl
 import weakref
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -41,9 +40,13 @@ REMEDY: Final = (
 UNREADABLE_CONTEXT: Final = (
     f"Your engine verifies the server with an SSLContext, which the queue's own connections cannot use. {REMEDY}"
 )
+ASYNC_PASSWORD: Final = (
+    "The queue's own connections are made outside your event loop, so they cannot await your engine's password "
+    "function. Make it a plain function."
+)
 OWN_CODE: Final = (
-    "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects). "
-    f"The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
+    "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
+    f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
 )
 
 
@@ -65,8 +68,21 @@ def needs_code(engine: sa.Engine) -> bool:
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
 
-def connect_like(own: sa.Engine, engine: sa.Engine) -> None:
-    """Give each new connection of `own` the arguments that `engine` would use then. This keeps no `engine` alive."""
+def check_tls(url: sa.URL, engine: sa.Engine) -> None:
+    """Raise Misconfigured if `engine` requires TLS, and `url` names the same server without choosing an `sslmode`."""
+    if (url.host, url.port or 5432) != (engine.url.host, engine.url.port or 5432):
+        return
+    options, _ = _for_libpq(engine.dialect, sqlalchemy_internals.connect_arguments(engine) or {})
+    has_chosen = "sslmode" in url.query or "PGSSLMODE" in os.environ
+    if options.get("sslmode") in ("require", "verify-ca", "verify-full") and not has_chosen:
+        raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
+
+
+def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None) -> None:
+    """Give each new connection of `own` the arguments that `engine` would use then. This keeps no `engine` alive.
+
+    The application's code runs in `context`, or else in that of the call that connects.
+    """
     arguments = sqlalchemy_internals.connect_arguments(engine)
     dialect_of = weakref.ref(engine.dialect)
 
@@ -78,44 +94,38 @@ def connect_like(own: sa.Engine, engine: sa.Engine) -> None:
             warn_once(OWN_CODE)
             return
         try:
-            current = _current_arguments(dialect, record, dict(arguments))
+            variables = copy_context() if context is None else context.copy()
+            current = variables.run(_current_arguments, dialect, record, dict(arguments))
         except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
             raise Unavailable(
                 f"Your engine's do_connect listener or password function raised {type(error).__name__}. Nothing was "
-                "changed. Call again."
+                f"changed. Call again. If it cannot work in the queue's threads: {REMEDY}"
             ) from error
-        if isinstance(context := current.get("ssl"), ssl.SSLContext) and context.verify_mode != ssl.CERT_NONE:
+        if isinstance(tls := current.get("ssl"), ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE:
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
+        for removed in arguments.keys() - current.keys():
+            own_arguments.pop(removed, None)
         own_arguments.update(options)
 
 
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
     """Run the application's listeners and its password function, which expect the arguments of its own driver."""
     positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
-
-    def call_listeners() -> None:
-        for listener in sqlalchemy_internals.connect_listeners(dialect):
-            if (connection := listener(dialect, record, positional, arguments)) is not None:
-                connection.close()
-                warn_once(OWN_CODE)
-                return
-
-    async def call_in_loop() -> None:
-        from sqlalchemy.util import greenlet_spawn
-
-        await greenlet_spawn(call_listeners)
-        if callable(arguments.get("password")):
-            password = arguments["password"]()
-            arguments["password"] = await password if inspect.isawaitable(password) else password
-
-    if dialect.is_async and (sqlalchemy_internals.connect_listeners(dialect) or callable(arguments.get("password"))):
-        with ThreadPoolExecutor(1) as thread:  # This thread may have a running event loop.
-            thread.submit(copy_context().run, lambda: asyncio.run(call_in_loop())).result()
-    else:
-        call_listeners()
+    for listener in sqlalchemy_internals.connect_listeners(dialect):
+        with suppress(sa.exc.MissingGreenlet):  # It connects under asyncio, or awaits something else.
+            if (connection := listener(dialect, record, positional, arguments)) is None:
+                continue
+            connection.close()
+        warn_once(OWN_CODE)
+        break
+    if callable(arguments.get("password")):
+        arguments["password"] = arguments["password"]()
+    if inspect.iscoroutine(arguments.get("password")):  # It may use a client that belongs to the application's loop.
+        arguments.pop("password").close()
+        warn_once(ASYNC_PASSWORD)
     return {"dsn": next(iter(positional), None), **arguments}
 
 
