@@ -55,10 +55,10 @@ class Fleet:
             for run in runs:
                 run.result()
 
-    def live(self, seconds=TICK_SECONDS):
+    def live(self, seconds=TICK_SECONDS, tick_seconds=TICK_SECONDS):
         """Let time pass. At each tick, another worker goes first."""
-        for _ in range(seconds // TICK_SECONDS):
-            self._advance(self.clock, TICK_SECONDS)
+        for _ in range(seconds // tick_seconds):
+            self._advance(self.clock, tick_seconds)
             for index, turn in enumerate(self._turns):
                 turn.set()
                 self._turns[index] = self._idle.get(timeout=60)
@@ -124,6 +124,7 @@ def test_4_17_runs_of_bad_records_and_outages(shop, clock, start, kind, workers,
             billing.send()
             fleet.live(20)
 
+        fleet.live(600, tick_seconds=600)  # The workers forget the bad records.
         billing.error = ConnectionError
         minutes = chance.randint(3, 6)
         in_outage = billing.send(chance.randint(30, 40))
@@ -178,7 +179,8 @@ def test_4_16_unpause_ends_a_postponement_whose_message_is_not_logged(shop, star
 @only_sqlite
 def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
     billing = Billing(shop)
-    billing.send(20, is_bad=True)
+    for tenant in range(20):
+        billing.send(is_bad=True, key=str(tenant))
     billing.send()
     start(billing.app).live(60)
     assert sum(task.attempts for task in sent(shop)) == 21 + 5

@@ -16,7 +16,24 @@ PUT_OFF_SECONDS_MAX: Final = 600.0
 SPACING_FACTOR: Final = 5
 """Retries that were put off become claimable so far apart that claiming them takes a fifth of the worker's time."""
 SPACING_SECONDS_MAX: Final = 2.0
+SCATTERED_SECONDS: Final = 600.0
 FIRST_ERRORS_MAX: Final = 1_000
+
+
+class Spacing:
+    """Limits the time that a worker spends on claiming retries only to put them off, over all its pauses."""
+
+    seconds = 0.0
+    _reserved_until = -math.inf
+
+    def measure(self, claim_seconds: float) -> None:
+        """Record how long the claim of one task has just taken."""
+        self.seconds = min(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MAX)
+
+    def reserve(self, now: float) -> float:
+        """Return the earliest time at which the worker can afford to claim one more."""
+        self._reserved_until = max(self._reserved_until, now) + self.seconds
+        return self._reserved_until
 
 
 @dataclass
@@ -28,6 +45,8 @@ class Health:
     """The tasks that have failed in a row, up to the number that causes a pause."""
     first_errors: dict[str, str | None] = field(default_factory=dict)
     """The class and place of the error in recent first attempts, by task id."""
+    scattered_until: float = -math.inf
+    """Some time after a task has succeeded although the one before it had failed, outside a pause."""
     cause: str | None = None
     """The error that has begun or extended the pause."""
     is_failing: bool = False
@@ -58,11 +77,8 @@ class Health:
             return within_put_off_limits(self.stopped_until() - now)
         return 0.0
 
-    def admit_retry(self, claim: Claim, now: float, claim_seconds: float) -> float:
-        """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off.
-
-        `claim_seconds` is the time that the worker needs to claim one task for each of its pauses.
-        """
+    def admit_retry(self, claim: Claim, now: float, spacing: Spacing) -> float:
+        """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off."""
         is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
         has_other_cause = self.first_errors.pop(claim.task_id, self.cause) != self.cause
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
@@ -75,21 +91,21 @@ class Health:
         if self.trial_id is not None:  # The trial may succeed soon. The longer it has run, the less likely that is.
             trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
-        spacing_seconds = min(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MAX)
-        self.last_return_at = max(return_at, self.last_return_at + spacing_seconds)
+        self.last_return_at = max(return_at, self.last_return_at + spacing.seconds, spacing.reserve(now))
         return self.last_return_at - now
 
-    def count_failure(self, claim: Claim, error: str | None, pause_after: int) -> bool:
+    def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
         """Record a failed attempt. Return whether enough different tasks have failed in a row for a pause.
 
-        Retries count too, or a worker that starts during an outage would use up all of them. Those with a key do not:
-        a pause because of a few bad records would hold up the tasks that wait for their keys.
+        Retries count too, or a worker that starts during an outage would use up all of them. But the retries of bad
+        records come in a row as well. So they do not count after scattered failures.
         """
         if claim.attempt == 1:
             self.first_errors[claim.task_id] = error
             if len(self.first_errors) > FIRST_ERRORS_MAX:
                 del self.first_errors[next(iter(self.first_errors))]
-        if (claim.attempt == 1 or claim.key is None) and len(self.failed_ids) < pause_after:
+        counts = claim.attempt == 1 or now >= self.scattered_until
+        if counts and len(self.failed_ids) < pause_after:
             self.failed_ids.add(claim.task_id)
         return len(self.failed_ids) >= pause_after
 
@@ -114,7 +130,13 @@ class Health:
         self._begin_pause(now, reason)
         self.postponed_until = now + seconds
 
-    def recover(self) -> bool:
+    def count_success(self, now: float) -> bool:
+        """Record a success. Return whether it has ended a pause."""
+        if self.failed_ids and not self.is_failing:
+            self.scattered_until = now + SCATTERED_SECONDS
+        return self._recover()
+
+    def _recover(self) -> bool:
         """Forget all failures. Return whether they had caused a pause."""
         was_failing = self.is_failing
         self.failed_ids.clear()
@@ -128,7 +150,7 @@ class Health:
         has_risen = self.unpauses is not None and unpauses > self.unpauses
         self.unpauses = unpauses
         if has_risen:
-            self.recover()
+            self._recover()
             self.postponed_until = -math.inf
         return has_risen
 
