@@ -210,7 +210,9 @@ class AppDatabase:
         """Flask-SQLAlchemy has an engine for each Flask application, so each engine gets a queue that ends with it."""
         if self.url is not None or (factory := self._session()) is None:
             url = self.url or url_or_default(None)
-            return self._opened(self._by_url, url, self, lambda: url)
+            # The sessions may get their engine later. A new queue then connects as that engine does.
+            named = self._named_engine = self._named_engine or self._engine_with(url)
+            return self._opened(self._by_url, (url, named), self, lambda: url, named)
         engine = engine_of(factory)
         return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
@@ -235,8 +237,6 @@ class AppDatabase:
         with self._opening:
             if key not in queues:
                 url = url_of()
-                if engine is None:
-                    engine = self._named_engine = self._engine_with(url)
                 queues[key] = Queue.open(url, lazy=True, **({} if is_service(url) else self.settings))
                 if engine is not None:
                     backend_of(engine).connect_like(queues[key].engine, engine)

@@ -122,6 +122,15 @@ def test_9_22_another_url_without_tls_is_refused(url):
         app.task(lambda: None, name="charge").send()
 
 
+def test_9_22_sessions_that_are_bound_after_the_first_use(url):
+    app = App(session=sessionmaker(), url=url, principal="shop")
+    app.get_queue()
+    engine = sa.create_engine(url.set(drivername="postgresql+psycopg"), connect_args={"sslmode": "require"})
+    app.session.configure(bind=engine)
+    with pytest.raises(Unavailable, match="TLS"):
+        app.task(lambda: None, name="charge").send()
+
+
 LATE = """
 import recovery, sqlalchemy as sa, sqlalchemy.orm
 app = recovery.App(session=sa.orm.sessionmaker(), url={url!r}, principal="shop")
