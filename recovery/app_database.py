@@ -259,6 +259,13 @@ class _SharedQueue:
     def _send(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
 
+    def _follow_sends(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Join once a send has. Another connection would not see the new task, and might wait for its locks."""
+        session = task_session.get()
+        if session is not None and session.has_sent and session.is_open() and not session.is_async:
+            return self._send(method, *args, **kwargs)
+        return getattr(self._target(), method)(*args, **kwargs)
+
     def _target(self) -> Queue:
         return self.app_database.borrowed_queue() or _plain_copy(self)
 
@@ -268,6 +275,9 @@ class _SharedQueue:
     receive_all = partialmethod(_send, "receive_all")
     emit = partialmethod(_send, "emit")
     continue_task = partialmethod(_send, "continue_task")
+    cancel = partialmethod(_follow_sends, "cancel")
+    retry = partialmethod(_follow_sends, "retry")
+    answer = partialmethod(_follow_sends, "answer")
 
 
 @cache

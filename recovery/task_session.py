@@ -16,7 +16,7 @@ from contextlib import (
     nullcontext,
 )
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
 from weakref import WeakSet
 
 from recovery.errors import Misconfigured
@@ -46,19 +46,23 @@ NOT_AWAITED: Final = (
 )
 IN_A_FORK: Final = (
     "A forked process cannot send in the session of {name!r}, so this message was not stored. Return the values to "
-    f"that function, and send them there. Start a shared pool in on_start. {WAY_OUT}"
+    f"that function, and send them there. A shared pool needs the start method 'spawn'. {WAY_OUT}"
 )
 HAS_FAILED: Final = (
     "The attempt of {name!r} has already been rolled back, so this message was not stored. Wait for your threads and "
     f"asyncio tasks before the function ends, and start shared ones in on_start. {WAY_OUT}"
 )
 IS_ROLLING_BACK: Final = (
-    "The session of {name!r} is being rolled back, so this message was not stored. Send it after session.rollback() "
-    f"has returned. {WAY_OUT}"
+    "The session of {name!r} is rolling back or in use by another thread, so this message was not stored. Send it "
+    f"afterwards. {WAY_OUT}"
 )
 FOREIGN_SAVEPOINT: Final = (
     "Another thread or asyncio task of {name!r} is inside begin_nested(), whose rollback would undo this message, so "
     "it was not stored. Do not use the session while others send in it."
+)
+PARTLY_COMMITTED: Final = (
+    "An attempt of {name!r} was rolled back with the messages that it had sent, but what it had committed in another "
+    "session stays. If a message belongs to those rows, send it with function.on(that_session)."
 )
 HOLDS_LOCK: Final = (
     "This message cannot have a transaction of its own, because {name!r} has written in its session, and SQLite has "
@@ -72,7 +76,7 @@ class Guard(Protocol):
 
     engine: Engine
 
-    def session(self) -> Session:
+    def session_for_send(self) -> Session:
         """Return the session that the worker will commit."""
 
     def sessions(self) -> list[Session]:
@@ -92,6 +96,9 @@ class TaskSession:
         self.tables = queue.settings.tables
         self.transactions = database_runtime(queue).transactions
         self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
+        self.has_sent = False
+        """Whether a send without `on` has joined."""
+        self.saw_other_commit = False
         self._guard = guard
         self._process_id = os.getpid()
         self._task_lock = asyncio.Lock()
@@ -113,6 +120,8 @@ class TaskSession:
             yield
         finally:
             self._has_failed |= self._committing is None
+            if self._has_failed and self.has_sent and self.saw_other_commit:
+                warn_once(PARTLY_COMMITTED.format(name=self.name))
             open_sessions.discard(self)
             before_own_send.reset(check_token)
             task_session.reset(session_token)
@@ -159,9 +168,10 @@ class TaskSession:
             self._check_usable()
             if self.is_open():
                 if not self.is_async or _is_in_run_sync():
+                    self.has_sent = True
                     return call(queue.on(self._bind()))
                 if must_join:
-                    raise Misconfigured(MUST_AWAIT)
+                    self._refuse(MUST_AWAIT)
                 warn_once(NOT_AWAITED.format(name=self.name))
         return call(queue)
 
@@ -198,11 +208,11 @@ class TaskSession:
 
     def _bind(self) -> Bind:
         """Return what a send joins. Raises Misconfigured."""
-        session = self._guard.session()
+        session = self._guard.session_for_send()
         transaction = session.get_transaction()
         savepoint = session.get_nested_transaction()
         if transaction is not None and not transaction.is_active:
-            raise Misconfigured(IS_ROLLING_BACK.format(name=self.name))
+            self._refuse(IS_ROLLING_BACK)
         if transaction is None or savepoint is None:
             return session
         # While listeners hear of the end of a savepoint, the session itself runs no statement.
@@ -210,18 +220,24 @@ class TaskSession:
 
     def _check_usable(self) -> None:
         if os.getpid() != self._process_id:
-            raise Misconfigured(IN_A_FORK.format(name=self.name))
+            self._refuse(IN_A_FORK)
         if self._has_failed:
-            raise Misconfigured(HAS_FAILED.format(name=self.name))
+            self._refuse(HAS_FAILED)
         for session in self._guard.sessions():
             savepoint = session.get_nested_transaction()
             if savepoint in self._savepoints and savepoint not in _own_savepoints.get():
-                raise Misconfigured(FOREIGN_SAVEPOINT.format(name=self.name))
+                self._refuse(FOREIGN_SAVEPOINT)
+
+    def _refuse(self, reason: str) -> NoReturn:
+        """Log it as well: in a pool or a background task, nobody may read the exception."""
+        sentence = reason.format(name=self.name)
+        warn_once(sentence)
+        raise Misconfigured(sentence)
 
     def _check_own_send(self, transactions: Transactions) -> None:
         is_blocking = self.is_open() and self._guard.blocks_other_writers()
         if is_blocking and is_same_place(engine_in_use(transactions), engine_in_use(self.transactions)):
-            raise Misconfigured(HOLDS_LOCK.format(name=self.name))
+            self._refuse(HOLDS_LOCK)
 
 
 class _InTurn(AsyncMethods):

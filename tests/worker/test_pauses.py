@@ -199,6 +199,17 @@ def test_4_17_a_retry_with_another_error_does_not_wait_behind_bad_records(shop, 
     assert shop.task(healthy).state == "done"
 
 
+@only_sqlite
+def test_4_17_after_unpause_all_retries_run_even_if_they_fail(shop, start):
+    billing = Billing(shop)
+    billing.send(12, is_bad=True)
+    fleet = start(billing.app)
+    fleet.live(20)
+    shop.unpause("default")
+    fleet.live()
+    assert {task.attempts for task in sent(shop)} == {2}
+
+
 def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):
     billing = Billing(shop)
     billing.send(8, is_bad=True)

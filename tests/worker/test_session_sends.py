@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 import sqlalchemy as sa
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from recovery import App, InvalidEnvelope, Misconfigured, Queue, migrate
 from recovery.storage.log import warn_once
@@ -115,7 +115,7 @@ def test_4_33_a_forked_child_cannot_send(shop):
 
 @coroutines
 @pytest.mark.parametrize("fails", [True, False])
-def test_4_33_a_late_send_raises_if_its_attempt_has_failed(shop, fails):
+def test_4_33_a_late_send_raises_if_its_attempt_has_failed(shop, fails, caplog):
     mail = mail_of(shop.app)
     has_ended = asyncio.Event()
     background = []
@@ -136,6 +136,7 @@ def test_4_33_a_late_send_raises_if_its_attempt_has_failed(shop, fails):
 
     run(shop, confirm.message())
     assert isinstance(background[0].exception(), Misconfigured) == fails
+    assert ("was not stored" in caplog.text) == fails
     assert mails(shop.queue) == ([] if fails else ["ada"])
 
 
@@ -298,7 +299,7 @@ def test_4_33_an_app_with_its_own_schema_joins(shop, database_url):
     assert mails(shop.queue) == []
 
 
-def test_4_33_an_after_commit_listener_of_another_session_sends_by_itself(shop):
+def test_4_33_an_after_commit_listener_of_another_session_sends_by_itself(shop, caplog):
     mail = mail_of(shop.app)
     other_sessions = sessionmaker(shop.engine)
     sa.event.listen(other_sessions, "after_commit", lambda _: mail.send("welcome"))
@@ -312,6 +313,7 @@ def test_4_33_an_after_commit_listener_of_another_session_sends_by_itself(shop):
 
     run(shop, confirm.message())
     assert mails(shop.queue) == ["welcome"]
+    assert "committed in another session stays" in caplog.text
 
 
 def test_4_33_a_listener_at_the_end_of_a_savepoint_joins(shop):
@@ -364,3 +366,48 @@ def test_4_33_gathered_sends_take_turns(shop):
 
     assert run(shop, confirm.message())[0].state == "done"
     assert mails(shop.queue) == list("abcdef")
+
+
+@plain
+def test_4_33_a_cancel_after_a_send_joins_too(shop):
+    mail = mail_of(shop.app).using(key="ada")
+    old = shop.queue.send(mail.message("old"))
+
+    @shop.task()
+    def move(session):
+        shop.app.get_queue().send(mail.message("new"))
+        return shop.app.get_queue().cancel(old.task_id)
+
+    assert run(shop, move.message())[0].result is True
+    assert [task.state for task in sent(shop.queue, "mail")] == ["cancelled", "pending"]
+
+
+@plain
+def test_4_33_a_send_after_remove_shares_the_session_of_later_changes(shop):
+    mail = mail_of(shop.app)
+    scoped = shop.app.session = scoped_session(shop.app.session)
+
+    @shop.task()
+    def confirm(session):
+        scoped.remove()
+        mail.send("ada")
+        scoped.add(Point(order_id=7))
+
+    run(shop, confirm.message())
+    assert (mails(shop.queue), shop.points()) == (["ada"], [7])
+
+
+@plain
+def test_4_26_a_helper_may_store_a_detached_object(shop):
+    @shop.task()
+    def confirm(session):
+        point = session.get_one(Point, 1)
+        session.close()
+        point.order_id = 8
+        with shop.app.session.begin() as other:
+            other.merge(point)
+
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(id=1, order_id=7))
+    assert run(shop, confirm.message())[0].state == "done"
+    assert shop.points() == [8]

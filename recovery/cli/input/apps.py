@@ -80,6 +80,8 @@ class ServedApp:
         """Import the App once in this process, and find its place. Raises Misconfigured."""
         if self._app is not None:
             return self._app
+        if self._shell_url == self._flags.url:  # The import sees it as a sender's would. Then it is hidden again.
+            os.environ["RECOVERY_URL"] = self._shell_url
         self._app = app = load_app(self._name)
         if self._place is not None:
             self._with_credentials(app, self._place)
@@ -163,8 +165,9 @@ class ServedApp:
         if app.session is not None:
             return _url_of_sessions(app, app.session)
         file = data_folder() / "recovery.db"
-        # Like `load_dotenv`, prefer the shell's variable, which was hidden from the import.
-        return self._shell_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
+        # Like `load_dotenv`, prefer the shell's variable, if a flag has kept it from the import.
+        hidden_url = "" if self._shell_url == self._flags.url else self._shell_url
+        return hidden_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
         """If one of the App's engines has this URL, connect as it does. Raises Misconfigured for a weaker URL."""

@@ -36,6 +36,13 @@ class DetachedObjects:
             for _, _, related_state, _ in state.mapper.cascade_iterator("merge", state):
                 self._accept(related_state)
 
+    def accept_originals(self, copies: Iterable[Any]) -> None:
+        """Accept the changes of the objects whose rows another session has just updated."""
+        keys = {sa.inspect(copy).key for copy in copies} if self._states else ()
+        for state in self._states.copy() if keys else ():
+            if state.key in keys:
+                self._accept(state)
+
     def accept_all(self) -> None:
         """Accept all changes so far, which the function has discarded on purpose."""
         for state in self._states.copy():

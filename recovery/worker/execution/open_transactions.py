@@ -17,6 +17,7 @@ import sqlalchemy as sa
 from recovery import handlers
 from recovery.task_session import just_committed, task_session
 from recovery.worker.execution.attempt import Attempt
+from recovery.worker.execution.session_guard import proxy_of
 from recovery.worker.loop import logger
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ def watch_sessions() -> None:
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
         sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # Before the application's listeners.
         sa.event.listen(session_class, "after_transaction_end", _on_end)
+        sa.event.listen(session_class, "after_flush", _on_flush)
         sa.event.listen(session_class, "after_soft_rollback", _on_rollback)
 
 
@@ -68,7 +70,6 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
         yield partial(hook, *arguments)
         _hook_sessions.reset(token)
         for session in list(sessions):
-            proxy_of = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", lambda _: None)
             yield (proxy_of(session) or session).close
 
 
@@ -85,10 +86,16 @@ def expect_commit(session: Session) -> None:
     _senders[transaction] = ref(attempt)
 
 
+def _on_flush(session: Session, _context: object) -> None:
+    if isinstance(attempt := handlers.current.get(), Attempt) and attempt.session_guard is not None:
+        attempt.session_guard.notice_flush(session)
+
+
 def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
         _stop_expecting(transaction, is_committed=True)
-        if task_session.get() is not None and not isinstance(session.bind, sa.Connection):
+        if (joined := task_session.get()) is not None and not isinstance(session.bind, sa.Connection):
+            joined.saw_other_commit |= joined.is_open()
             just_committed.set(just_committed.get() or transaction)
 
 

@@ -44,9 +44,9 @@ class Health:
     failed_ids: set[str] = field(default_factory=set)
     """The tasks that have failed in a row, up to the number that causes a pause."""
     first_errors: dict[str, str | None] = field(default_factory=dict)
-    """The class and place of the error in recent first attempts, by task id."""
+    """The class and place of the error in recent first attempts, by task id. None after a `Later`."""
     scattered_until: float = -math.inf
-    """Some time after a task has succeeded although the one before it had failed, outside a pause."""
+    """Until then, failures are taken for scattered bad records, and only first attempts count."""
     cause: str | None = None
     """The error that has begun or extended the pause."""
     is_failing: bool = False
@@ -80,7 +80,7 @@ class Health:
     def admit_retry(self, claim: Claim, now: float, spacing: Spacing) -> float:
         """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off."""
         is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
-        has_other_cause = self.first_errors.pop(claim.task_id, self.cause) != self.cause
+        has_other_cause = self.first_errors.get(claim.task_id, self.cause) != self.cause
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
         if now >= self.trial_at:
@@ -100,14 +100,19 @@ class Health:
         Retries count too, or a worker that starts during an outage would use up all of them. But the retries of bad
         records come in a row as well. So they do not count after scattered failures.
         """
+        self.first_errors.pop(claim.task_id, None)
         if claim.attempt == 1:
-            self.first_errors[claim.task_id] = error
-            if len(self.first_errors) > FIRST_ERRORS_MAX:
-                del self.first_errors[next(iter(self.first_errors))]
+            self.record_error(claim, error)
         counts = claim.attempt == 1 or now >= self.scattered_until
         if counts and len(self.failed_ids) < pause_after:
             self.failed_ids.add(claim.task_id)
         return len(self.failed_ids) >= pause_after
+
+    def record_error(self, claim: Claim, error: str | None) -> None:
+        """Remember how a run has ended, so that a pause with another cause does not hold back the next one."""
+        self.first_errors[claim.task_id] = error
+        if len(self.first_errors) > FIRST_ERRORS_MAX:
+            del self.first_errors[next(iter(self.first_errors))]
 
     def end_trial(self, claim: Claim, now: float) -> bool:
         """Return whether the attempt that has ended was the trial. Unless it counts as a failure, another may begin."""
@@ -145,12 +150,13 @@ class Health:
         self.last_return_at = -math.inf
         return was_failing
 
-    def end_if_unpaused(self, unpauses: int) -> bool:
+    def end_if_unpaused(self, unpauses: int, now: float) -> bool:
         """End the pause if the queue's count of `unpause` calls has risen since it began. Return whether it has."""
         has_risen = self.unpauses is not None and unpauses > self.unpauses
         self.unpauses = unpauses
         if has_risen:
             self._recover()
+            self.scattered_until = now + SCATTERED_SECONDS  # The operator wants all retries to run.
             self.postponed_until = -math.inf
         return has_risen
 

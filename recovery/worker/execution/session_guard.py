@@ -7,7 +7,7 @@ import re
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -39,7 +39,7 @@ TWO_SESSIONS: Final = (
 )
 DETACHED: Final = (
     "a function with session=True changed an object ({name}) after its session was closed, so the worker cannot store "
-    "the change. Remove close(), remove() and `with session` from the code that it calls, or session.add() the object"
+    "the change. Call session.add() on the object, or do not close the session or scope that loaded it"
 )
 INNER_SCOPE: Final = (
     "a function with session=True made changes in another scope of its scoped_session, such as a nested Flask context "
@@ -103,6 +103,20 @@ class SessionGuard:
             self._watch(session)
         else:
             self._inner[session] = _InnerSession(session, scope, self._detached, self._stack)
+
+    def notice_flush(self, session: Session) -> None:
+        """A helper may merge a detached object into a session of its own, and store its changes there."""
+        if session not in self.sessions():
+            self._detached.accept_originals(session.dirty)
+
+    def session_for_send(self) -> Session:
+        """Return the session to send in. After `remove()`, it becomes the scope's again, for later changes."""
+        session = self.session()
+        if self._registry is not None:
+            with suppress(RuntimeError):  # This thread or task has no scope.
+                if self._current_scope() == self._scope and not self._registry.has():
+                    self._registry.set(proxy_of(session) or session)
+        return session
 
     def blocks_other_writers(self) -> bool:
         """Whether the function holds SQLite's write lock."""
@@ -329,6 +343,12 @@ class _OwnSession(_WatchedSession):
         self._has_lost_changes |= self._has_ended or self.has_changes()
         super()._close(close)
         self._has_ended = False
+
+
+def proxy_of(session: Session) -> Any:
+    """Return the AsyncSession that wraps a session, or None."""
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")
+    return None if extension is None else extension.async_session(session)
 
 
 def roll_back_driver(connection: sa.Connection) -> None:
