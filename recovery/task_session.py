@@ -61,13 +61,13 @@ FOREIGN_SAVEPOINT: Final = (
     "it was not stored. Do not use the session while others send in it."
 )
 PARTLY_COMMITTED: Final = (
-    "An attempt of {name!r} was rolled back with the messages that it had sent, but what it had committed in another "
+    "The session of {name!r} was rolled back with the messages that it had sent, but what it had committed in another "
     "session stays. If a message belongs to those rows, send it with function.on(that_session)."
 )
 HOLDS_LOCK: Final = (
-    "This message cannot have a transaction of its own, because {name!r} has written in its session, and SQLite has "
-    "one writer at a time. Send it before the first write, or from an @app.on_failure hook. To store it with the "
-    "function's changes, use queue.on(session)."
+    "This message cannot have a transaction of its own, because {name!r} has begun to write, and SQLite has one "
+    "writer at a time. Send it before the first write or savepoint, or from an @app.on_failure hook. To store it "
+    "with the function's changes, use queue.on(session)."
 )
 
 
@@ -83,7 +83,7 @@ class Guard(Protocol):
         """Return all sessions that the function has had."""
 
     def blocks_other_writers(self) -> bool:
-        """Whether the function holds SQLite's write lock."""
+        """Whether a commit by another connection would wait for the function, or make it fail, as on SQLite."""
 
 
 class TaskSession:
@@ -98,7 +98,7 @@ class TaskSession:
         self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
         self.has_sent = False
         """Whether a send without `on` has joined."""
-        self.saw_other_commit = False
+        self._saw_other_commit = False
         self._guard = guard
         self._process_id = os.getpid()
         self._task_lock = asyncio.Lock()
@@ -120,8 +120,8 @@ class TaskSession:
             yield
         finally:
             self._has_failed |= self._committing is None
-            if self._has_failed and self.has_sent and self.saw_other_commit:
-                warn_once(PARTLY_COMMITTED.format(name=self.name))
+            if self._has_failed:
+                self._warn_if_partly_committed()
             open_sessions.discard(self)
             before_own_send.reset(check_token)
             task_session.reset(session_token)
@@ -161,8 +161,8 @@ class TaskSession:
 
         In an async function, a send that is not awaited cannot join. Unless it `must_join`, it only gets a warning.
         """
-        if just_committed.get() is not None:
-            return call(queue)
+        if _in_after_commit():
+            return self._send_separately(queue, call)
         self._check_usable()  # Before the lock, which may be held for ever in a forked child.
         with self._turn():
             self._check_usable()
@@ -173,7 +173,30 @@ class TaskSession:
                 if must_join:
                     self._refuse(MUST_AWAIT)
                 warn_once(NOT_AWAITED.format(name=self.name))
+        return self._send_separately(queue, call)
+
+    def _send_separately(self, queue: Queue, call: Callable[[Methods], R]) -> R:
+        """A listener must not block the event loop: another slot may need that to release SQLite's write lock."""
+        stand_in = self.transactions.stand_in
+        if self.is_async and _is_in_run_sync() and (stand_in is None or stand_in.engine.dialect.is_async):
+            from sqlalchemy.util import await_only
+
+            return await_only(asyncio.to_thread(call, queue))
         return call(queue)
+
+    def notice_commit(self, transaction: SessionTransaction) -> None:
+        """Record that a session has committed. Its rows stay stored, and so must what its listeners send."""
+        self._saw_other_commit |= self.is_open()
+        _committed.set((*_in_after_commit(), transaction))
+
+    def notice_rollback(self, session: Session) -> None:
+        """Record that a session has rolled back its whole transaction."""
+        if session in self._guard.sessions():
+            self._warn_if_partly_committed()
+
+    def _warn_if_partly_committed(self) -> None:
+        if self.has_sent and self._saw_other_commit:
+            warn_once(PARTLY_COMMITTED.format(name=self.name))
 
     def on(self, queue: Queue, bind: Any) -> Any:
         """Return `queue.on(bind)`. If `bind` is this session, raise Misconfigured where a plain send would."""
@@ -253,11 +276,15 @@ class _InTurn(AsyncMethods):
 
 
 task_session: Final[ContextVar[TaskSession | None]] = ContextVar("recovery.task_session", default=None)
-just_committed: Final[ContextVar[SessionTransaction | None]] = ContextVar("recovery.just_committed", default=None)
-"""Set in the `after_commit` listeners of any session. Their rows stay stored, and so must what they send."""
+_committed: Final[ContextVar[tuple[SessionTransaction, ...]]] = ContextVar("recovery.committed", default=())
 _own_savepoints: Final[ContextVar[tuple[SessionTransaction, ...]]] = ContextVar("recovery.savepoints", default=())
 open_sessions: Final[set[TaskSession]] = set()
 """The sessions of all functions that are running in this process."""
+
+
+def _in_after_commit() -> list[SessionTransaction]:
+    """Return the transactions whose `after_commit` listeners are running. A session keeps one until they return."""
+    return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 
 
 def _is_in_run_sync() -> bool:

@@ -103,7 +103,7 @@ def test_4_29_all_that_the_worker_writes_is_json(command, queue, configures):
 def test_4_29_dict_config_silences_no_warning(command, queue):
     queue.send("default", {"recovery:function": "pay"})
     ran = command.run("work", "--app", "shop:app", "--once", CONFIGURES="1")
-    assert "The bank is away. This worker pauses" in ran.err
+    assert "This worker pauses the function" in ran.err
     assert "of pay is pending after attempt 1" in ran.err
 
 

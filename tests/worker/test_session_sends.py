@@ -4,7 +4,7 @@ import asyncio
 import multiprocessing
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -411,3 +411,50 @@ def test_4_26_a_helper_may_store_a_detached_object(shop):
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
     assert run(shop, confirm.message())[0].state == "done"
     assert shop.points() == [8]
+
+
+@coroutines
+def test_4_33_a_send_still_joins_after_a_listener_has_raised(shop):
+    mail = mail_of(shop.app)
+
+    @shop.app.task(session=True)
+    async def confirm(session):
+        with suppress(ZeroDivisionError):
+            async with shop.app.session() as other:
+                sa.event.listen(other.sync_session, "after_commit", lambda _: 1 / 0)
+                await other.commit()
+        await mail.send_async("ada")
+        raise KeyError
+
+    assert "KeyError" in run(shop, confirm.message())[0].last_error
+    assert mails(shop.queue) == []
+
+
+@coroutines
+def test_4_33_sends_after_the_commit_leave_the_event_loop_to_other_slots(shop):
+    mail = mail_of(shop.app)
+    has_yielded = []
+
+    def send(_session):
+        turns = []
+        asyncio.get_running_loop().call_soon(turns.append, True)
+        mail.send("ada")
+        has_yielded.extend(turns)
+
+    run(shop, shop.task(name="confirm")(lambda session: sa.event.listen(session, "after_commit", send)).message())
+    assert (mails(shop.queue), has_yielded) == (["ada"], [True])
+
+
+@plain
+def test_4_26_another_update_of_the_row_does_not_hide_a_lost_change(shop):
+    @shop.task()
+    def confirm(session):
+        point = session.get_one(Point, 1)
+        session.close()
+        point.order_id = 8
+        with shop.app.session.begin() as other:
+            other.get_one(Point, 1).order_id = 9
+
+    with shop.engine.begin() as connection:
+        connection.execute(sa.insert(Point).values(id=1, order_id=7))
+    assert run(shop, confirm.message())[0].state == "failed"

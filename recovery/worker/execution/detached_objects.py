@@ -37,10 +37,10 @@ class DetachedObjects:
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Accept the changes of the objects whose rows another session has just updated."""
-        keys = {sa.inspect(copy).key for copy in copies} if self._states else ()
-        for state in self._states.copy() if keys else ():
-            if state.key in keys:
+        """Accept the changes of each object that another session has just stored through a copy."""
+        by_key = {sa.inspect(copy).key: sa.inspect(copy) for copy in copies} if self._states else {}
+        for state in self._states.copy() if by_key else ():
+            if state.key in by_key and state.object is not None and _has_changes_of(by_key[state.key], state):
                 self._accept(state)
 
     def accept_all(self) -> None:
@@ -66,6 +66,14 @@ class DetachedObjects:
     def _forget_if_unchanged(self, state: InstanceState[Any], _reference: object) -> None:
         if not state.modified:
             self._states.pop(state, None)
+
+
+def _has_changes_of(copy: InstanceState[Any], original: InstanceState[Any]) -> bool:
+    """Columns are compared by value. A relationship holds copies too, so it only has to be changed in both."""
+    changed = [attribute.key for attribute in original.attrs if attribute.history.has_changes()]
+    columns = [key for key in changed if key in original.mapper.column_attrs]
+    has_values = [copy.dict.get(key) for key in columns] == [original.dict.get(key) for key in columns]
+    return has_values and all(copy.attrs[key].history.has_changes() for key in changed if key not in columns)
 
 
 def _changes_of(state: InstanceState[Any]) -> list[object]:

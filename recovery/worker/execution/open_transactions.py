@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 import sqlalchemy as sa
 
 from recovery import handlers
-from recovery.task_session import just_committed, task_session
+from recovery.task_session import task_session
 from recovery.worker.execution.attempt import Attempt
 from recovery.worker.execution.session_guard import proxy_of
 from recovery.worker.loop import logger
@@ -43,7 +43,6 @@ def watch_sessions() -> None:
     if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
         sa.event.listen(session_class, "after_commit", _on_commit, insert=True)  # Before the application's listeners.
-        sa.event.listen(session_class, "after_transaction_end", _on_end)
         sa.event.listen(session_class, "after_flush", _on_flush)
         sa.event.listen(session_class, "after_soft_rollback", _on_rollback)
 
@@ -95,17 +94,13 @@ def _on_commit(session: Session) -> None:
     if (transaction := session.get_transaction()) is not None and not session.in_nested_transaction():
         _stop_expecting(transaction, is_committed=True)
         if (joined := task_session.get()) is not None and not isinstance(session.bind, sa.Connection):
-            joined.saw_other_commit |= joined.is_open()
-            just_committed.set(just_committed.get() or transaction)
+            joined.notice_commit(transaction)
 
 
-def _on_end(_session: Session, transaction: SessionTransaction) -> None:
-    if transaction is just_committed.get():
-        just_committed.set(None)
-
-
-def _on_rollback(_session: Session, transaction: SessionTransaction) -> None:
+def _on_rollback(session: Session, transaction: SessionTransaction) -> None:
     _stop_expecting(transaction, is_committed=False)
+    if transaction.parent is None and (joined := task_session.get()) is not None:
+        joined.notice_rollback(session)
 
 
 def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:

@@ -15,6 +15,7 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.storage.backends import backend_of
+from recovery.storage.log import warn_once
 from recovery.storage.sessions import finishing
 from recovery.worker.execution.detached_objects import DetachedObjects
 
@@ -44,6 +45,10 @@ DETACHED: Final = (
 INNER_SCOPE: Final = (
     "a function with session=True made changes in another scope of its scoped_session, such as a nested Flask context "
     "or an asyncio task, and nothing committed them. Make them in the session that the function receives"
+)
+INNER_CLOSE: Final = (
+    "An asyncio task of a function with session=True has closed its own scoped session, which discarded its changes. "
+    "Make them in the session that the function receives, or call commit() or rollback() before the close."
 )
 _COMMENTS: Final = r"(?:\s|--[^\n]*|/\*.*?\*/)*+"
 _CHANGE: Final = "(?:INSERT|UPDATE|DELETE|MERGE|REPLACE)"
@@ -119,10 +124,8 @@ class SessionGuard:
         return session
 
     def blocks_other_writers(self) -> bool:
-        """Whether the function holds SQLite's write lock."""
-        return backend_of(self.engine).has_one_writer and any(
-            watched.has_sent_write() and watched.session.is_active for watched in self._watched
-        )
+        """Whether a commit by another connection would wait for the function, or make it fail, as on SQLite."""
+        return backend_of(self.engine).has_one_writer and any(watched.has_begun() for watched in self._watched)
 
     def unfinished_inner_sessions(self) -> list[Session]:
         """Return the sessions of inner scopes that have ended with changes that were not committed."""
@@ -240,7 +243,11 @@ class _InnerSession(_WatchedSession):
 
     def _close(self, close: Callable[[], None]) -> None:
         is_raising = sys.exception() not in (None, self._outer_error)  # Then the function knows of the loss.
-        self._has_lost_changes |= self.has_changes() and not is_raising
+        if self.has_changes() and not is_raising:
+            if proxy_of(self.session) is None:
+                self._has_lost_changes = True
+            else:  # An AsyncSession is closed in another greenlet, which does not see the exception.
+                warn_once(INNER_CLOSE)
         super()._close(close)
 
 
@@ -274,6 +281,15 @@ class _OwnSession(_WatchedSession):
     def has_changes(self) -> bool:
         """The database also knows of writes that no statement shows."""
         return super().has_changes() or (self._is_connected() and self._has_written())
+
+    def has_begun(self) -> bool:
+        """Whether the driver has begun its transaction. That of a test counts only once the session has written."""
+        connection = self._connection
+        if connection is None or not self._is_connected() or not self.session.is_active:
+            return False
+        if isinstance(self.session.bind, sa.Connection):
+            return self.has_sent_write()
+        return backend_of(connection).has_transaction(connection)
 
     def has_sent_write(self) -> bool:
         """Whether its open transaction has written to the queue's database. Any thread may ask."""
