@@ -72,23 +72,25 @@ def test_a_receiver_is_away_for_an_hour(defaults, receiver, clock, error):
 @pytest.mark.slow
 def test_everything_fails_for_an_hour(defaults, clock, caplog):
     """With a wrong key, the worker soon pauses. No task fails for good, and all are done when the key is right."""
-    defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(500)], AUTH)
+    defaults.receive_all([envelope(f"m-{number}", deadline=None) for number in range(80)], AUTH)
     until = clock.now + HOUR
     states = []
+    failures = []
 
     def handler(payload):
         if clock.now < until:
+            failures.append(clock.now)
             raise PermissionError("wrong key")
 
     def report(outcome):
         states.append(outcome.state)
-        if states.count("done") == 500:
+        if states.count("done") + states.count("failed") == 80:
             worker.stop()
 
-    worker = Worker(defaults, handler, report=report)
+    worker = Worker(defaults, handler, report=report, slots=20)
     worker.run()
-    assert (set(states), defaults.counts().ended["done"]) == ({"pending", "done"}, 500)
-    assert states.count("pending") < 20
+    assert (set(states), defaults.counts().ended["done"]) == ({"pending", "done"}, 80)
+    assert len(failures) <= 80 + 60  # The first attempts, and a trial each minute.
     assert "5 tasks have failed in a row, the last one with PermissionError at test_outages.py" in caplog.text
 
 

@@ -179,11 +179,13 @@ def test_4_16_unpause_ends_a_postponement_whose_message_is_not_logged(shop, star
 @only_sqlite
 def test_4_17_one_success_in_an_outage_does_not_use_up_the_retries(shop, start):
     billing = Billing(shop)
+    billing.send(is_bad=True, max_attempts=1)
+    billing.send()
     for tenant in range(20):
         billing.send(is_bad=True, key=str(tenant))
     billing.send()
     start(billing.app).live(60)
-    assert sum(task.attempts for task in sent(shop)) == 21 + 5
+    assert sum(task.attempts for task in sent(shop)) == 23 + 5
 
 
 @only_sqlite
@@ -208,6 +210,19 @@ def test_4_17_after_unpause_all_retries_run_even_if_they_fail(shop, start):
     shop.unpause("default")
     fleet.live()
     assert {task.attempts for task in sent(shop)} == {2}
+
+
+def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, monkeypatch):
+    monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
+    billing = Billing(shop)
+    billing.error = ConnectionError
+    billing.send(20)
+    fleet = start(billing.app)
+    fleet.live(20)
+    billing.error = None
+    billing.send()
+    fleet.live()
+    assert not shop.has_open()
 
 
 def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):

@@ -151,6 +151,7 @@ DEMANDS: Final = objects_field(routes.named("Demand", fields_schema(DEMAND_FIELD
 COSTS: Final = objects_field(routes.named("RunCost", fields_schema(COST_FIELDS)), _read_cost, UPDATES_MAX)
 ISOLATED: Final = Field(list_of(KEY), _read_queues).described("The queues to search for a task that must run alone.")
 PAUSED: Final = Field(list_of(KEY), _read_queues).described("The queues for which to return `unpauses`.")
+RESUMED: Final = Field(list_of(KEY), _read_queues).described("The queues in which to free what pauses have put off.")
 EXCHANGED: Final = routes.named(
     "Exchanged", object_of(schema_of(Exchanged, without="numbers")["properties"] | {"claims": list_of(ref("Claim"))})
 )
@@ -172,6 +173,7 @@ def exchange(
     ] = False,
     costs: Annotated[Sequence[RunCost], COSTS] = (),
     paused: Annotated[Sequence[str], PAUSED] = (),
+    resumed: Annotated[Sequence[str], RESUMED] = (),
 ) -> Response:
     """Renew claims, end attempts and claim tasks, in one transaction."""
     if len({update.claim.task_id for update in updates}) < len(updates):
@@ -179,7 +181,7 @@ def exchange(
     checked_int(sum(demand.limit for demand in demands), "limit", 0, BATCH_MAX)
     owner = owner_prefix(context.access) + worker
     answer = context.queue.runtime.exchange(
-        Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused)
+        Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused, resumed=resumed)
     )
     for updated in answer.updated:
         if updated.state == LOST:  # The true reason says what has become of the task, and a claim can be guessed.

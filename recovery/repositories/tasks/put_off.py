@@ -19,14 +19,17 @@ from recovery.storage.schema import Tables, in_state
 class PutOffRepository(Repository):
     """Frees tasks that were put off, and counts the calls of `unpause`, which paused workers watch."""
 
-    def free(self, queue: str, by: str | None) -> bool:
-        """Tell the queue's workers to end their pauses, and make those tasks claimable. Return False if it had none."""
-        tasks = self.tables.tasks
+    def count_unpause(self, queue: str, by: str | None) -> None:
+        """Tell the queue's workers to end their pauses."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
         self.execute(self.backend.insert_new(journal, *key).values(**key, **entry, attempt=0))
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
+
+    def free(self, queue: str) -> bool:
+        """Make the tasks that pauses have put off in a queue claimable. Return False if there were none."""
+        tasks = self.tables.tasks
         numbers = sa.select(tasks.c.number).where(
             is_put_off(self.tables, Kind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
         )

@@ -15,6 +15,8 @@ PUT_OFF_SECONDS_MAX: Final = 600.0
 """The shortest and the longest delay for a task that the worker gives back without running it."""
 SPACING_FACTOR: Final = 5
 """Retries that were put off become claimable so far apart that claiming them takes a fifth of the worker's time."""
+SPACING_SECONDS_MIN: Final = 0.001
+"""This keeps them in order, so that they take turns as the trial."""
 SPACING_SECONDS_MAX: Final = 2.0
 SCATTERED_SECONDS: Final = 600.0
 FIRST_ERRORS_MAX: Final = 1_000
@@ -28,7 +30,7 @@ class Spacing:
 
     def measure(self, claim_seconds: float) -> None:
         """Record how long the claim of one task has just taken."""
-        self.seconds = min(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MAX)
+        self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:
         """Return the earliest time at which the worker can afford to claim one more."""
@@ -127,6 +129,7 @@ class Health:
         count = f"{'At least ' if self.is_failing else ''}{len(self.failed_ids)}"
         self._begin_pause(now, f"{count} tasks have failed in a row, the last one with {error}.")
         self.cause = error
+        self.scattered_until = -math.inf
         self.is_failing = True
         self.trial_at = now + TRIAL_SECONDS
 

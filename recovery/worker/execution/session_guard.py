@@ -107,7 +107,9 @@ class SessionGuard:
         if scope == self._scope:
             self._watch(session)
         else:
-            self._inner[session] = _InnerSession(session, scope, self._detached, self._stack)
+            self._inner[session] = _InnerSession(
+                session, scope, self._detached, partial(self._inner.pop, session, None)
+            )
 
     def notice_flush(self, session: Session) -> None:
         """A helper may merge a detached object into a session of its own, and store its changes there."""
@@ -160,6 +162,8 @@ class SessionGuard:
     def _stop(self) -> None:
         self._is_watching = False
         self._stack.close()
+        for inner in self._inner.copy().values():
+            inner.stop()
 
     def _watch(self, session: Session) -> None:
         self._watched.append(_OwnSession(session, self.engine, self._task_id, self._detached, self._stack))
@@ -216,11 +220,19 @@ class _WatchedSession:
 class _InnerSession(_WatchedSession):
     """The session of an inner scope."""
 
-    def __init__(self, session: Session, scope: object, detached: DetachedObjects, stack: ExitStack) -> None:
-        super().__init__(session, detached, stack)
+    def __init__(
+        self, session: Session, scope: object, detached: DetachedObjects, forget: Callable[[], object]
+    ) -> None:
+        """`forget` is called once it is closed without a loss: a batch may have a scope for each of its records."""
+        super().__init__(session, detached, ExitStack())
+        self._forget = forget
         self._scope = scope
         self._outer_error = sys.exception()
         self._listen(session, after_begin=self._after_begin, after_transaction_end=self._after_end)
+
+    def stop(self) -> None:
+        """Leave the session as it was."""
+        self._stack.close()
 
     def is_unfinished(self) -> bool:
         """Whether its scope has ended, and its changes were neither committed nor rolled back."""
@@ -249,6 +261,9 @@ class _InnerSession(_WatchedSession):
             else:  # An AsyncSession is closed in another greenlet, which does not see the exception.
                 warn_once(INNER_CLOSE)
         super()._close(close)
+        if not self._has_lost_changes:
+            self.stop()
+            self._forget()
 
 
 class _OwnSession(_WatchedSession):
