@@ -21,7 +21,7 @@ from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
 from recovery.queue.methods import Methods
 from recovery.queue.places import check_test_bind, default_schemas
-from recovery.storage.backends import backend_of, check_tls, is_url_of
+from recovery.storage.backends import backend_of, check_tls, is_url_of, needs_code_of
 from recovery.storage.forks import notice_fork, reset_after_fork
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
@@ -217,11 +217,11 @@ class AppDatabase:
         return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return the engine of the App's sessions, if this is its URL. Raises Misconfigured for a weaker URL."""
+        """Return the engine of the App's sessions, if `url` connects like it. Raises Misconfigured."""
         engine = None
         with suppress(Exception):  # An App with `url` needs no working factory in order to send.
             engine = None if (factory := self._session()) is None else engine_of(factory)
-        if engine is not None and not is_url_of(engine, url):
+        if engine is not None and not (is_url_of(engine, url) or needs_code_of(engine, url)):
             check_tls(url, engine)
             return None
         return engine

@@ -62,10 +62,12 @@ def unverified_context():
 )
 def test_9_22_a_demand_for_tls_is_kept(url, make_app, driver, arguments):
     """Whether it is in `connect_args` or comes from a listener, and also if the App repeats the engine's URL."""
+    other_url = url.update_query_dict({"connect_timeout": "5"})
     for _, charge in (
         make_app(url, driver, arguments),
         make_app(url, driver, arguments, url=url),
         make_app(url, driver, listener=lambda *event: event[3].update(arguments)),
+        make_app(url, driver, listener=lambda *event: event[3].update(arguments), url=other_url),
     ):
         with pytest.raises(Unavailable, match="TLS"):
             charge.send()

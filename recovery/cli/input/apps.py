@@ -21,7 +21,7 @@ from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
-from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials
+from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_code_of
 from recovery.storage.log import warn_once
 from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, data_folder, hide_urls, is_service
 from recovery.storage.urls import read_url
@@ -173,8 +173,9 @@ class ServedApp:
         """If one of the App's engines has this URL, connect as it does. Raises Misconfigured for a weaker URL."""
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
-            if is_url_of(engine, place.url):
-                with_arguments = _text(url_of_engine(engine))
+            is_same = is_url_of(engine, place.url)
+            if is_same or needs_code_of(engine, place.url):
+                with_arguments = place.url_with_arguments or (_text(url_of_engine(engine)) if is_same else place.url)
                 for url in (place.url, with_arguments):
                     context.run(lend_credentials, engine, url)
                 needs_app = backend_of(engine).needs_code_to_connect(engine)
@@ -191,7 +192,7 @@ class ServedApp:
                 engine = engine_of(factory)
             if engine is not None:
                 check_tls(url, engine)
-                if is_url_of(engine, url) and backend_of(engine).needs_code_to_connect(engine):
+                if needs_code_of(engine, url):
                     warn_once(BOUND_TOO_LATE)
 
     def _engines(self, app: App) -> list[tuple[sa.Engine, Context]]:

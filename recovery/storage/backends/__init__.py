@@ -56,6 +56,7 @@ __all__ = [
     "is_prepared",
     "is_url_of",
     "lend_credentials",
+    "needs_code_of",
     "open_async_engine",
     "open_engine",
     "original",
@@ -125,6 +126,13 @@ def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
     """Raise Misconfigured if `url` could connect to an engine's server without the TLS that the engine requires."""
     if read_url(url).get_backend_name() == engine.dialect.name:
         backend_of(engine).check_tls(parse_url(url), engine)
+
+
+def needs_code_of(engine: sa.Engine, url: str | sa.URL) -> bool:
+    """Whether `url` has the engine's server, database and user, for which the application's code has credentials."""
+    urls = (engine.url, read_url(url))
+    logins = {(each.get_backend_name(), each.host, each.port or 5432, each.database, each.username) for each in urls}
+    return len(logins) == 1 and backend_of(engine).needs_code_to_connect(engine)
 
 
 def is_url_of(engine: sa.Engine, url: str | sa.URL) -> bool:

@@ -33,6 +33,7 @@ ONLY_FOR_THE_APPLICATION: Final = frozenset(
 SAME_IN_ASYNCPG: Final = frozenset(
     {"host", "port", "user", "password", "passfile", "service", "target_session_attrs", "krbsrvname", "gsslib"}
 )
+PLAIN_TYPES: Final = (str, int, float, list, tuple, os.PathLike)
 REMEDY: Final = (
     "Give the queue a URL with all that it needs, such as "
     'App(url="postgresql://user@host/name?sslmode=verify-full&sslrootcert=/path/ca.pem").'
@@ -78,12 +79,15 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
         raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
 
 
-def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None) -> None:
+def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
     """Give each new connection of `own` the arguments that `engine` would use then. This keeps no `engine` alive.
 
-    The application's code runs in `context`, or else in that of the call that connects.
+    The application's code runs in `context`, or else in that of the call that connects. If `own` has a URL of its
+    own, the options in that URL win.
     """
     arguments = sqlalchemy_internals.connect_arguments(engine)
+    kept = {"options", *own.url.query} if has_own_url else set()
+    has_own_tls = "sslmode" in kept or "PGSSLROOTCERT" in os.environ
     dialect_of = weakref.ref(engine.dialect)
 
     @sa.event.listens_for(own, "do_connect")
@@ -99,16 +103,17 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None) -> 
         except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
             raise Unavailable(
                 f"Your engine's do_connect listener or password function raised {type(error).__name__}. Nothing was "
-                f"changed. Call again. If it cannot work in the queue's threads: {REMEDY}"
+                f"changed. Call again. The queue calls it in its own threads, outside any request."
             ) from error
-        if isinstance(tls := current.get("ssl"), ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE:
+        tls = current.get("ssl")
+        if isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE and not has_own_tls:
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
-        for removed in arguments.keys() - current.keys():
+        for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
             own_arguments.pop(removed, None)
-        own_arguments.update(options)
+        own_arguments.update({name: value for name, value in options.items() if name not in kept})
 
 
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -142,7 +147,9 @@ def _for_libpq(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> tuple[dict[
         elif name == "server_settings":
             options |= _server_options(value)
             dropped += sorted(value.keys() - {"application_name", "role", "search_path"})
-        elif callable(value) or (dialect.driver == "asyncpg" and name not in {*SAME_IN_ASYNCPG, *RENAMED}):
+        elif not isinstance(value, PLAIN_TYPES) or (
+            dialect.driver == "asyncpg" and name not in {*SAME_IN_ASYNCPG, *RENAMED}
+        ):
             dropped.append(name)
         elif name not in ONLY_FOR_THE_APPLICATION:
             options[RENAMED.get(name, name)] = _as_text(value)
