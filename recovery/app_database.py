@@ -27,7 +27,7 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
 from recovery.storage.transactions import Transactions
 from recovery.storage.urls import read_url
-from recovery.task_session import WAY_OUT, TaskSession, open_sessions, task_session
+from recovery.task_session import WAY_OUT, TaskSession, is_in_greenlet, open_sessions, task_session
 
 R = TypeVar("R")
 SessionFactory = Callable[[], Any]
@@ -179,7 +179,7 @@ class AppDatabase:
         """Return the session of the running function, if a send through `queue` belongs in it."""
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
-        if open_sessions and handlers.current.get() is None and threading.current_thread() != threading.main_thread():
+        if open_sessions and handlers.current.get() is None and _may_be_in_pool():
             for session in open_sessions.copy():
                 if self._can_join(queue, session):
                     warn_once(WITHOUT_CONTEXT.format(name=session.name))
@@ -321,6 +321,10 @@ def engine_of(factory: SessionFactory) -> sa.Engine:
 def url_of_engine(engine: sa.Engine) -> sa.URL:
     """Return the URL by which a queue reaches the database of an engine. Raises Misconfigured."""
     return backend_of(engine).url_of(engine)
+
+
+def _may_be_in_pool() -> bool:
+    return threading.current_thread() != threading.main_thread() or is_in_greenlet()
 
 
 def _needs_this_thread(queue: Queue) -> bool:

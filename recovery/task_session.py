@@ -167,7 +167,7 @@ class TaskSession:
         with self._turn():
             self._check_usable()
             if self.is_open():
-                if not self.is_async or _is_in_run_sync():
+                if not self.is_async or is_in_greenlet():
                     self.has_sent = True
                     return call(queue.on(self._bind()))
                 if must_join:
@@ -178,7 +178,7 @@ class TaskSession:
     def _send_separately(self, queue: Queue, call: Callable[[Methods], R]) -> R:
         """A listener must not block the event loop: another slot may need that to release SQLite's write lock."""
         stand_in = self.transactions.stand_in
-        if self.is_async and _is_in_run_sync() and (stand_in is None or stand_in.engine.dialect.is_async):
+        if self.is_async and is_in_greenlet() and (stand_in is None or stand_in.engine.dialect.is_async):
             from sqlalchemy.util import await_only
 
             return await_only(asyncio.to_thread(call, queue))
@@ -221,7 +221,7 @@ class TaskSession:
     def _turn(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(self.thread_turn)
-            if self.is_async and _is_in_run_sync() and self.is_open():  # Perhaps in another session's listener.
+            if self.is_async and is_in_greenlet() and self.is_open():  # Perhaps in another session's listener.
                 from sqlalchemy.util import await_only
 
                 turn = self.task_turn()
@@ -287,6 +287,7 @@ def _in_after_commit() -> list[SessionTransaction]:
     return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 
 
-def _is_in_run_sync() -> bool:
+def is_in_greenlet() -> bool:
+    """Whether this code runs in a greenlet, as inside `run_sync` or a pool of gevent."""
     greenlet = sys.modules.get("greenlet")
     return greenlet is not None and greenlet.getcurrent().parent is not None

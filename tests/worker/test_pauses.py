@@ -216,13 +216,24 @@ def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, mo
     monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
     billing = Billing(shop)
     billing.error = ConnectionError
-    billing.send(20)
+    billing.send(40)
     fleet = start(billing.app)
     fleet.live(20)
     billing.error = None
-    billing.send()
-    fleet.live()
+    fleet.live(50)
     assert not shop.has_open()
+
+
+@only_sqlite
+def test_4_17_an_outage_may_change_its_error(shop, start, monkeypatch):
+    monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # Some are due after the trial.
+    billing = Billing(shop)
+    billing.error = ConnectionError
+    billing.send(8)
+    fleet = start(billing.app)
+    billing.error = TimeoutError
+    fleet.live(100)
+    assert sum(task.attempts for task in sent(shop)) == 8 + 1
 
 
 def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):

@@ -458,3 +458,23 @@ def test_4_26_another_update_of_the_row_does_not_hide_a_lost_change(shop):
     with shop.engine.begin() as connection:
         connection.execute(sa.insert(Point).values(id=1, order_id=7))
     assert run(shop, confirm.message())[0].state == "failed"
+
+
+@plain
+def test_4_26_a_function_that_cancels_itself_in_its_session_fails(shop):
+    mail = mail_of(shop.app)
+
+    @shop.task(claim=True)
+    def confirm(session, claim):
+        mail.send("ada")
+        shop.app.get_queue().cancel(claim.task_id)
+
+    assert "ended its own task" in run(shop, confirm.message())[0].reason
+
+
+@coroutines
+def test_4_26_the_session_of_a_failed_attempt_begins_no_transaction(shop):
+    sessions = []
+    run(shop, shop.task(name="confirm")(lambda session: sessions.append(session) or 1 / 0).message())
+    with pytest.raises(sa.exc.InvalidRequestError):
+        sessions[0].add(Point(order_id=7))

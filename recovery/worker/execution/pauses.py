@@ -49,8 +49,8 @@ class Health:
     """The class and place of the error in recent first attempts, by task id. None after a `Later`."""
     scattered_until: float = -math.inf
     """Until then, failures are taken for scattered bad records, and only first attempts count."""
-    cause: str | None = None
-    """The error that has begun or extended the pause."""
+    causes: set[str | None] = field(default_factory=set)
+    """The errors that have begun or extended the pause."""
     is_failing: bool = False
     """Whether those failures have caused a pause."""
     holds_all: bool = False
@@ -60,6 +60,8 @@ class Health:
     """The task id of the retry that is running as a trial."""
     last_return_at: float = -math.inf
     """When the last retry that was put off becomes claimable."""
+    put_off_until: float = -math.inf
+    """The same over all pauses, until those retries are freed."""
     postponed_until: float = -math.inf
     reason: str = ""
     unpauses: int | None = None
@@ -82,7 +84,7 @@ class Health:
     def admit_retry(self, claim: Claim, now: float, spacing: Spacing) -> float:
         """Return 0 if a retry may run, perhaps as the trial. Otherwise, return for how many seconds to put it off."""
         is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
-        has_other_cause = self.first_errors.get(claim.task_id, self.cause) != self.cause
+        has_other_cause = claim.task_id in self.first_errors and self.first_errors[claim.task_id] not in self.causes
         if not self.is_failing or self.holds_all or is_about_to_expire or has_other_cause:
             return 0.0
         if now >= self.trial_at:
@@ -94,6 +96,7 @@ class Health:
             trial_seconds = now - (self.trial_at - TRIAL_SECONDS)
             return_at = min(return_at, now + max(trial_seconds, PUT_OFF_SECONDS))
         self.last_return_at = max(return_at, self.last_return_at + spacing.seconds, spacing.reserve(now))
+        self.put_off_until = max(self.put_off_until, self.last_return_at)
         return self.last_return_at - now
 
     def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
@@ -128,7 +131,7 @@ class Health:
         """Begin a pause, or extend it until the next trial."""
         count = f"{'At least ' if self.is_failing else ''}{len(self.failed_ids)}"
         self._begin_pause(now, f"{count} tasks have failed in a row, the last one with {error}.")
-        self.cause = error
+        self.causes.add(error)
         self.scattered_until = -math.inf
         self.is_failing = True
         self.trial_at = now + TRIAL_SECONDS
@@ -148,6 +151,7 @@ class Health:
         """Forget all failures. Return whether they had caused a pause."""
         was_failing = self.is_failing
         self.failed_ids.clear()
+        self.causes.clear()
         self.is_failing = self.holds_all = False
         self.trial_id = None
         self.last_return_at = -math.inf

@@ -246,8 +246,9 @@ class _InnerSession(_WatchedSession):
         if transaction.parent is None:
             self._listen(connection, after_cursor_execute=partial(self._after_statement))  # A new listener each time.
 
-    def _after_statement(self, _connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
-        self._saw_write |= self.session.in_transaction() and bool(_WRITES.match(statement))
+    def _after_statement(self, _connection: sa.Connection, cursor: Any, statement: str, *_: object) -> None:
+        may_have_changed = cursor.rowcount != 0 or cursor.description is not None  # SQLite counts RETURNING later.
+        self._saw_write |= may_have_changed and self.session.in_transaction() and bool(_WRITES.match(statement))
 
     def _after_end(self, _session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:

@@ -27,6 +27,7 @@ from recovery.queue.methods import resume_to_finish
 from recovery.queue.places import is_same_place
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends import backend_of
+from recovery.storage.sessions import is_instance
 from recovery.storage.urls import without_secrets
 from recovery.task_session import TaskSession
 from recovery.worker.execution.attempt import Attempt, Ending
@@ -129,6 +130,11 @@ class Sessions:
             finally:
                 attempt.is_running = False
                 async with turn():  # Another asyncio task may be in the middle of a send.
+                    if not attempt.has_sent_commit and is_instance(
+                        new_session, "sqlalchemy.ext.asyncio", "async_sessionmaker"
+                    ):
+                        # Gathered tasks go on after a failure. Nobody would end a transaction that they begin.
+                        session.sync_session.autobegin = False
                     await session.run_sync(_close, attempt)
                 if hasattr(new_session, "remove"):
                     await new_session.remove()
