@@ -67,6 +67,8 @@ class AppDatabase:
 
     _named_engine: sa.Engine | None = None
     """Keeps the engine whose URL is also the App's, because the queue for that URL lasts as long as the App."""
+    _has_other_engine = False
+    """Whether the sessions are known to have an engine with another URL."""
     served: Queue | None = None
     """In a process of `recovery work`: the worker's queue, which has the App's settings unless flags have won."""
 
@@ -218,11 +220,14 @@ class AppDatabase:
 
     def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
         """Return the engine of the App's sessions, if `url` connects like it. Raises Misconfigured."""
+        if self._has_other_engine:
+            return None
         engine = None
         with suppress(Exception):  # An App with `url` needs no working factory in order to send.
             engine = None if (factory := self._session()) is None else engine_of(factory)
         if engine is not None and not (is_url_of(engine, url) or needs_code_of(engine, url)):
             check_tls(url, engine)
+            self._has_other_engine = True
             return None
         return engine
 

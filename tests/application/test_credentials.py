@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import gc
 import ssl
+from unittest import mock
 
 import pytest
 import sqlalchemy as sa
@@ -131,6 +132,14 @@ def test_9_22_sessions_that_are_bound_after_the_first_use(url):
     app.session.configure(bind=engine)
     with pytest.raises(Unavailable, match="TLS"):
         app.task(lambda: None, name="charge").send()
+
+
+def test_9_22_an_app_with_another_url_asks_for_one_session(url, make_app):
+    app, charge = make_app(url, "psycopg", url=url.update_query_dict({"connect_timeout": "5"}))
+    app.session = mock.Mock(wraps=app.session, spec=["__call__"])
+    charge.send()
+    charge.send()
+    assert app.session.call_count == 1
 
 
 LATE = """
