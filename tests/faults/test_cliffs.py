@@ -278,8 +278,10 @@ def test_9_20_only_early_statistics_of_the_queue_are_removed(queue, engine, data
     assert analysed == {"tasks", "orders", "recovery_version"}
 
 
-def test_attempts_without_a_result_share_their_statements(queue, engine, clock):
+def test_attempts_without_a_result_share_their_statements(queue, engine, clock, monkeypatch):
     """Each keeps its own reason, delay and count of attempts."""
+    # Otherwise the number of batches depends on how fast the handlers end.
+    monkeypatch.setattr("recovery.worker.execution.scheduler.GATHER_SECONDS", 5)
     app = App()
 
     @app.handler("default", slots=90, pause_after=0)
