@@ -236,6 +236,31 @@ def test_4_17_an_outage_may_change_its_error(shop, start, monkeypatch):
     assert sum(task.attempts for task in sent(shop)) == 8 + 1
 
 
+@only_sqlite
+def test_4_17_an_outage_may_have_two_errors(shop, start):
+    def handler(payload):
+        raise (ConnectionError, TimeoutError)[payload["n"] % 2]
+
+    for number in range(12):
+        shop.send("default", {"n": number})
+    start(handler).live(30)
+    assert sum(task.attempts for task in sent(shop)) == 12 + 1
+
+
+@only_sqlite
+def test_4_17_a_new_workflow_that_only_waits_ends_no_pause(shop, start):
+    def handler(payload, task):
+        task.sleep(1)
+        raise ConnectionError
+
+    Billing(shop).send(8)
+    fleet = start(handler)
+    for _ in range(6):
+        fleet.live()
+        shop.send("default", {})
+    assert max(task.attempts for task in sent(shop)) == 1
+
+
 def test_4_17_retries_that_are_put_off_do_not_use_up_a_rate(shop, start):
     billing = Billing(shop)
     billing.send(8, is_bad=True)

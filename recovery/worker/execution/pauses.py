@@ -50,7 +50,7 @@ class Health:
     scattered_until: float = -math.inf
     """Until then, failures are taken for scattered bad records, and only first attempts count."""
     causes: set[str | None] = field(default_factory=set)
-    """The errors that have begun or extended the pause."""
+    """The error that has begun the pause, and those of the retries that have failed in it."""
     is_failing: bool = False
     """Whether those failures have caused a pause."""
     holds_all: bool = False
@@ -108,6 +108,8 @@ class Health:
         self.first_errors.pop(claim.task_id, None)
         if claim.attempt == 1:
             self.record_error(claim, error)
+        elif self.is_failing:
+            self.causes.add(error)
         counts = claim.attempt == 1 or now >= self.scattered_until
         if counts and len(self.failed_ids) < pause_after:
             self.failed_ids.add(claim.task_id)
