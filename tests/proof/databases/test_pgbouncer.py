@@ -19,9 +19,10 @@ from pathlib import Path
 import psycopg
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
 from benchmarks.harness.postgres import give_to_server_user, server_user
-from recovery import CommitUnknown, Queue, Receiver, Unavailable, migrate
+from recovery import App, CommitUnknown, Queue, Receiver, Unavailable, migrate
 from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
@@ -174,3 +175,14 @@ def test_9_14_a_schema_without_a_search_path(empty_url, pooled, caplog):
             assert queue.claim("w").task_id == ack.task_id
     engine.dispose()
     assert "another database" not in caplog.text
+
+
+def test_9_22_server_settings_that_the_pooler_refuses_are_left_out(database_url, pooled, caplog):
+    """A pooler that ignores asyncpg's `search_path` may still refuse the `options` that carry it for libpq."""
+    url = sa.make_url(pooled(database_url)).set(drivername="postgresql+asyncpg")
+    engine = create_async_engine(url, connect_args={"server_settings": {"search_path": "public"}})
+    app = App(session=async_sessionmaker(engine), principal="shop")
+    charge = app.task(lambda: None, name="charge")
+    assert not charge.send().duplicate
+    app.get_queue().engine.dispose()
+    assert "The pooler refuses the search_path" in caplog.text

@@ -45,6 +45,10 @@ ASYNC_PASSWORD: Final = (
     "The queue's own connections are made outside your event loop, so they cannot await your engine's password "
     "function. Make it a plain function."
 )
+REFUSED_BY_POOLER: Final = (
+    "The pooler refuses the search_path or role in your engine's server_settings, so the queue connects without them. "
+    "If its tables are not in the default schema, name theirs with schema=."
+)
 OWN_CODE: Final = (
     "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
     f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
@@ -91,12 +95,12 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     dialect_of = weakref.ref(engine.dialect)
 
     @sa.event.listens_for(own, "do_connect")
-    def add_arguments(_dialect: object, record: object, _positional: object, own_arguments: dict[str, Any]) -> None:
+    def add_arguments(own_dialect: sa.Dialect, record: object, positional: Any, own_arguments: dict[str, Any]) -> Any:
         if (dialect := dialect_of()) is None:
             raise Misconfigured("The engine for which this queue was opened no longer exists. Open a new queue.")
         if arguments is None:
             warn_once(OWN_CODE)
-            return
+            return None
         try:
             variables = copy_context() if context is None else context.copy()
             current = variables.run(_current_arguments, dialect, record, dict(arguments))
@@ -114,6 +118,22 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
             own_arguments.pop(removed, None)
         own_arguments.update({name: value for name, value in options.items() if name not in kept})
+        if "server_settings" in current and "options" in own_arguments and not has_own_url:
+            return _connect_with_optional_settings(own_dialect, positional, own_arguments)
+        return None
+
+
+def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, arguments: dict[str, Any]) -> Any:
+    """Connect without `options` if a pooler refuses them. PgBouncer before 1.20 does, even if it ignores asyncpg's."""
+    import psycopg
+
+    try:
+        return dialect.connect(*positional, **arguments)
+    except psycopg.OperationalError as error:
+        if "unsupported startup parameter" not in str(error):
+            raise
+    warn_once(REFUSED_BY_POOLER)
+    return dialect.connect(*positional, **{name: value for name, value in arguments.items() if name != "options"})
 
 
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
