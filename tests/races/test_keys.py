@@ -22,6 +22,18 @@ def states(queue):
     return [task.state for task in queue.tasks(newest=False)]
 
 
+def wait_for_waiter(connection):
+    """Return once another connection has waited for this one for longer than a brief try."""
+    long_waits = (
+        "SELECT count(*) FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.2 s'"
+        " AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+    )
+    until = time.monotonic() + PATIENCE_SECONDS
+    while not connection.exec_driver_sql(long_waits).scalar():
+        assert time.monotonic() < until
+        time.sleep(0.01)
+
+
 @pytest.fixture
 def holder(queue):
     send(queue, "holder")
@@ -153,19 +165,29 @@ def test_12_11_an_open_send_does_not_hide_a_task_that_has_reached_its_longest_wa
 @pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 def test_12_7_the_end_of_a_task_waits_in_line_with_the_senders(queue, other, engine, rounds):
     """Senders that overlap never leave the key free, so a worker that only tried it briefly would never get it."""
-    long_waits = (
-        "SELECT count(*) FROM pg_locks WHERE waitstart < clock_timestamp() - interval '0.2 s'"
-        " AND pg_backend_pid() = ANY(pg_blocking_pids(pid))"
-    )
     for number in range(rounds):
         send(queue, f"holder {number}")
         with ThreadPoolExecutor(1) as pool:
             with engine.begin() as connection:
                 send(queue.on(connection), f"next {number}")
                 draining = pool.submit(Worker(other, lambda payload: 1).run, drain=True)
-                until = time.monotonic() + PATIENCE_SECONDS
-                while not connection.exec_driver_sql(long_waits).scalar():
-                    assert time.monotonic() < until
-                    time.sleep(0.01)
+                wait_for_waiter(connection)
             draining.result(PATIENCE_SECONDS)
     assert {(task.state, task.attempts) for task in queue.tasks(limit=200)} == {("done", 1)}
+
+
+@only_postgresql
+@pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
+def test_12_7_the_end_of_a_task_waits_in_line_for_the_keys_of_then(queue, open_queue, engine, rounds):
+    other = open_queue(principal="shop")
+    queue.receive(envelope("holder", key="k", queue="index"), AUTH)
+    for number in range(rounds):
+        task_id = send(queue, f"parent {number}", key=None)
+        worker = Worker(other, lambda payload: Finish(1, then=[Message("index", {}, key="k")]))
+        with ThreadPoolExecutor(1) as pool:
+            with engine.begin() as connection:
+                queue.on(connection).receive(envelope(f"next {number}", key="k", queue="index"), AUTH)
+                draining = pool.submit(worker.run, drain=True)
+                wait_for_waiter(connection)
+            draining.result(PATIENCE_SECONDS)
+        assert queue.task(task_id).state == "done"
