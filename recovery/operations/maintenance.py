@@ -7,6 +7,7 @@ import os
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from os import PathLike
 from pathlib import Path
@@ -14,15 +15,18 @@ from typing import Any, Final, TypeVar
 
 import sqlalchemy as sa
 
-from recovery.errors import Misconfigured, SchemaMismatch
+from recovery.errors import Busy, Misconfigured, SchemaMismatch, StatementFailed
 from recovery.repositories import (
     CallerRepository,
+    ClaimRepository,
     EndingRepository,
     KeyRepository,
     RetentionRepository,
     Unit,
     WorkerRepository,
 )
+from recovery.repositories.keys import IN_LINE_MS
+from recovery.repositories.leases import OVERDUE_MAX
 from recovery.repositories.public import Units
 from recovery.repositories.tasks.cancellations import CALLERS_MAX, cancel_calls
 from recovery.storage import backends
@@ -208,3 +212,15 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
         lambda connection: KeyRepository(Unit(connection, settings)).abandoned(),
         lambda names, connection: EndingRepository(Unit(connection, settings)).pass_keys(names),
     )
+
+
+def end_overdue_holders(transactions: Transactions, settings: Settings) -> None:
+    """End the overdue tasks that claims have passed over, by waiting in line with the senders of their keys."""
+    units = Units(transactions, settings)
+
+    def end(task_id: str, unit: Unit) -> None:
+        ClaimRepository(unit).update_if_overdue(task_id)
+
+    with suppress(Busy, StatementFailed):  # One long transaction may have locked them all. Claims also try them.
+        for task_id in units.read(lambda unit: KeyRepository(unit).overdue_holders(OVERDUE_MAX), by_index=True):
+            units.write(partial(end, task_id), repeatable=True, row_lock_seconds=IN_LINE_MS / 1000)

@@ -92,6 +92,10 @@ class TaskRow(LeaseRow):
     caller: int | None
     key: str | None
 
+    def ends_if_overdue(self) -> bool:
+        """Whether an overdue task gets no further attempt."""
+        return self.is_late() or self.attempts >= self.max_attempts
+
     def is_late(self) -> bool:
         return self.state in states.TASK_OPEN and self.deadline <= self.now
 

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
-import gc
+import enum
 import ssl
 from unittest import mock
 
+import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
@@ -46,6 +47,10 @@ def make_app():
         app.get_queue().engine.dispose()
 
 
+class Mode(enum.StrEnum):
+    REQUIRE = "require"
+
+
 def unverified_context():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -56,7 +61,7 @@ def unverified_context():
 @pytest.mark.parametrize(
     ("driver", "arguments"),
     [
-        *(("asyncpg", {"ssl": value}) for value in ("require", True, unverified_context())),
+        *(("asyncpg", {"ssl": value}) for value in ("require", Mode.REQUIRE, True, unverified_context())),
         ("psycopg", {"sslmode": "require"}),
         ("psycopg2", {"dsn": "sslmode=require"}),
     ],
@@ -125,6 +130,20 @@ def test_9_22_another_url_without_tls_is_refused(url):
         app.task(lambda: None, name="charge").send()
 
 
+def test_9_22_another_url_is_checked_wherever_the_engine_gets_its_settings(url, make_app, caplog):
+    """It is refused if the host is in `connect_args`. What a listener would require is unknown, hence a warning."""
+    without_host = url._replace(host=None, port=None)
+    engine = sa.create_engine(
+        without_host.set(drivername="postgresql+psycopg"),
+        connect_args={"host": url.host, "port": url.port, "sslmode": "require"},
+    )
+    with pytest.raises(Misconfigured, match="requires TLS"):
+        App(session=sessionmaker(engine), url=url, principal="shop").get_queue()
+    _, charge = make_app(url.set(database="orders"), "psycopg", listener=lambda *_: None, url=url)
+    charge.send()
+    assert "has no sslmode" in caplog.text
+
+
 def test_9_22_sessions_that_are_bound_after_the_first_use(url):
     app = App(session=sessionmaker(), url=url, principal="shop")
     app.get_queue()
@@ -157,12 +176,28 @@ def test_9_22_a_worker_checks_an_engine_from_on_start(url, tmp_path):
     assert "requires TLS" in " ".join(run("console", "recovery work --app shop:app --drain || true", tmp_path).split())
 
 
-@pytest.mark.filterwarnings("ignore:coroutine 'connect' was never awaited")
-def test_9_22_a_listener_that_connects_is_warned_of(url, make_app, caplog):
-    _, charge = make_app(url, "asyncpg", listener=lambda dialect, _, __, arguments: dialect.connect(**arguments))
+def test_9_22_a_listener_that_connects_by_itself_is_warned_of(url, make_app, caplog):
+    _, charge = make_app(url, "psycopg", listener=lambda *event: psycopg.connect(**event[3]))
     charge.send()
-    gc.collect()
     assert "made by your own code" in caplog.text
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_9_22_a_listener_may_pass_its_credentials_to_the_dialect(url, make_app, driver, caplog):
+    def listener(dialect, _record, positional, arguments):
+        return dialect.connect(*positional, **arguments | {"user": url.username})
+
+    _, charge = make_app(url.set(username="nobody"), driver, listener=listener)
+    assert not charge.send().duplicate
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("tenant", [{"options": "-c search_path=ann"}, {"dbname": "ann"}])
+def test_9_22_a_listener_does_not_choose_the_tables(url, make_app, queue, caplog, tenant):
+    """The connection that the first request opens also serves the other tenants."""
+    _, charge = make_app(url, "psycopg", listener=lambda *event: event[3].update(tenant))
+    assert queue.task(charge.send().task_id)
+    assert "from a do_connect listener" in caplog.text
 
 
 def test_9_22_an_async_queue_asks_the_listener(url):

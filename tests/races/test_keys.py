@@ -191,3 +191,41 @@ def test_12_7_the_end_of_a_task_waits_in_line_for_the_keys_of_then(queue, open_q
                 wait_for_waiter(connection)
             draining.result(PATIENCE_SECONDS)
         assert queue.task(task_id).state == "done"
+
+
+@only_postgresql
+def test_12_7_each_locked_ending_gets_its_turn_in_line(queue, other, engine, monkeypatch):
+    """The worker waits for the key that it has found locked first, and then for the other one."""
+    monkeypatch.setattr("recovery.repositories.keys.IN_LINE_MS", 500)
+    for key in "ab":
+        send(queue, key, key)
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as first, engine.begin() as second:
+            send(queue.on(first), "next a", "a")
+            send(queue.on(second), "next b", "b")
+            draining = pool.submit(Worker(other, lambda payload: 1).run, drain=True)
+            for connection in (first, second, first):
+                wait_for_waiter(connection)
+        draining.result(PATIENCE_SECONDS)
+    assert states(queue) == ["done"] * 4
+
+
+@only_postgresql
+def test_12_7_an_open_send_does_not_keep_a_lost_task_from_its_next_attempt(queue, other, engine, clock, holder):
+    clock.advance(queue.settings.lease_seconds)
+    with engine.begin() as connection:
+        send(queue.on(connection))
+        assert other.claim("w").task_id == holder.task_id
+
+
+@only_postgresql
+def test_12_7_the_sweep_waits_in_line_to_end_an_overdue_holder(queue, other, engine, clock):
+    send(queue, "expires", deadline=1001)
+    clock.advance(1)
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as connection:
+            send(queue.on(connection))
+            sweeping = pool.submit(other.runtime.sweep)
+            wait_for_waiter(connection)
+        sweeping.result(PATIENCE_SECONDS)
+    assert states(queue) == ["expired", "pending"]

@@ -143,7 +143,10 @@ class ClaimRepository(Repository):
         return SearchResult(rows, result.lease_until)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
-        self.endings.update_overdue(KeyRepository(self.unit).without_locked_keys(rows))
+        """A task that gets another attempt keeps its key, and so need not wait for it."""
+        going_on = [row for row in rows if not row.ends_if_overdue()]
+        ending = [row for row in rows if row.ends_if_overdue()]
+        self.endings.update_overdue(going_on + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
         """Lock the first claimable task that must run alone, if there is one that its queue's limits let start."""

@@ -11,7 +11,8 @@ import weakref
 from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
-from typing import Any, Final
+from copy import copy
+from typing import Any, Final, NoReturn
 
 import sqlalchemy as sa
 
@@ -49,6 +50,10 @@ REFUSED_BY_POOLER: Final = (
     "The pooler refuses the search_path or role in your engine's server_settings, so the queue connects without them. "
     "If its tables are not in the default schema, name theirs with schema=."
 )
+UNKNOWN_TLS: Final = (
+    "The queue's URL has no sslmode, and does not get the TLS settings that your own code may give to your engine "
+    f"(creator=, or a do_connect listener). {REMEDY}"
+)
 OWN_CODE: Final = (
     "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
     f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
@@ -68,19 +73,30 @@ def url_with_arguments(engine: sa.Engine) -> sa.URL:
 
 
 def needs_code(engine: sa.Engine) -> bool:
-    """Whether the application's code supplies arguments for each connection, so that no URL can hold them."""
+    """Whether no URL can say how the engine connects: its code supplies arguments, or a pooler may refuse some."""
     arguments = sqlalchemy_internals.connect_arguments(engine) or {}
+    if "options" in _server_options(arguments.get("server_settings") or {}):
+        return True
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
 
 def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if `engine` requires TLS, and `url` names the same server without choosing an `sslmode`."""
-    if (url.host, url.port or 5432) != (engine.url.host, engine.url.port or 5432):
+    """Raise Misconfigured if `engine` requires TLS, and `url` names the same server without choosing an `sslmode`.
+
+    If the application's code makes the engine's connections, nobody can tell what it requires. Then this warns.
+    """
+    if "sslmode" in url.query or "PGSSLMODE" in os.environ:
         return
-    options, _ = _for_libpq(engine.dialect, sqlalchemy_internals.connect_arguments(engine) or {})
-    has_chosen = "sslmode" in url.query or "PGSSLMODE" in os.environ
-    if options.get("sslmode") in ("require", "verify-ca", "verify-full") and not has_chosen:
+    arguments = sqlalchemy_internals.connect_arguments(engine)
+    options, _ = _for_libpq(engine.dialect, arguments or {})
+    host = options.get("host", engine.url.host)
+    port = options.get("port", engine.url.port)
+    is_same_server = host == url.query.get("host", url.host) and str(port or 5432) == str(url.port or 5432)
+    if is_same_server and options.get("sslmode") in ("require", "verify-ca", "verify-full"):
         raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
+    has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
+    if has_own_code and (is_same_server or host is None):
+        warn_once(UNKNOWN_TLS)
 
 
 def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
@@ -113,6 +129,12 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE and not has_own_tls:
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
+        # A listener may choose the tables of the current request's tenant, but this connection serves all requests.
+        fixed, _ = _for_libpq(dialect, arguments)
+        for name in ("options", "dbname") if own.url.database else ("options",):
+            if options.get(name) not in (None, fixed.get(name)):
+                del options[name]
+                dropped.append(f"{name} from a do_connect listener")
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
         for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
@@ -136,16 +158,29 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
     return dialect.connect(*positional, **{name: value for name, value in arguments.items() if name != "options"})
 
 
+class _Intercepted(BaseException):
+    """A listener has called `dialect.connect`. The `args` are the positional and the named arguments of that call."""
+
+
+def _intercept(*positional: object, **arguments: object) -> NoReturn:
+    raise _Intercepted(positional, arguments)
+
+
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
     """Run the application's listeners and its password function, which expect the arguments of its own driver."""
     positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
-    for listener in sqlalchemy_internals.connect_listeners(dialect):
-        with suppress(sa.exc.MissingGreenlet):  # It connects under asyncio, or awaits something else.
-            if (connection := listener(dialect, record, positional, arguments)) is None:
-                continue
-            connection.close()
+    stand_in = copy(dialect)
+    vars(stand_in)["connect"] = _intercept
+    try:
+        for listener in sqlalchemy_internals.connect_listeners(dialect):
+            if (connection := listener(stand_in, record, positional, arguments)) is not None:
+                connection.close()
+                warn_once(OWN_CODE)
+                break
+    except _Intercepted as call:
+        positional, arguments = call.args
+    except sa.exc.MissingGreenlet:  # It connects under asyncio, or awaits something else.
         warn_once(OWN_CODE)
-        break
     if callable(arguments.get("password")):
         arguments["password"] = arguments["password"]()
     if inspect.iscoroutine(arguments.get("password")):  # It may use a client that belongs to the application's loop.
@@ -201,7 +236,10 @@ def _tls_options(value: Any) -> dict[str, str]:
         return options
     if value is True:  # The OpenSSL in psycopg's wheels may not find the system's certificates by itself.
         return {"sslmode": "verify-full", "sslrootcert": ssl.get_default_verify_paths().cafile or "system"}
-    return {"sslmode": "disable" if value is False else str(getattr(value, "name", value)).replace("_", "-")}
+    if value is False:
+        return {"sslmode": "disable"}
+    mode = value if isinstance(value, str) else value.name  # The second is a member of asyncpg's SSLMode.
+    return {"sslmode": mode.replace("_", "-")}
 
 
 def _server_options(settings: Mapping[str, str]) -> dict[str, str]:
