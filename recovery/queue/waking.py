@@ -10,13 +10,15 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TypeAlias
 
+import sqlalchemy as sa
+
 from recovery.model.validation import checked_names
 from recovery.repositories import ReadinessRepository, Unit
 from recovery.repositories.readiness import ANY_RECIPIENT
 from recovery.storage import topics
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions
-from recovery.storage.watcher import Outlook, Watch, watching
+from recovery.storage.watcher import Outlook, WakeDelay, Watch, watching
 
 Wake: TypeAlias = Callable[[], object]
 Watching: TypeAlias = AbstractContextManager[None]
@@ -32,25 +34,28 @@ class Watches:
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
         self._transactions, self._settings = transactions, settings
+        self._watch = partial(Watch, transactions.engine)
         # Not bound methods: a reference cycle would keep the connections of a dropped queue open.
         self._of_queues = partial(_look, transactions, settings, ReadinessRepository.of_queues)
         self._of_recipients = partial(_look, transactions, settings, ReadinessRepository.of_recipients)
         self._of_tasks = partial(_look, transactions, settings, ReadinessRepository.of_tasks)
 
-    def tasks(self, queues: Sequence[str], wake: Wake, *, competes: bool = False) -> Watching:
+    def tasks(
+        self, queues: Sequence[str], wake: Wake, *, competes: bool = False, delay: WakeDelay | None = None
+    ) -> Watching:
         """Wake when a task is claimable. Of many callers that compete, and leave with a task, only a few are woken."""
-        watch = partial(Watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes)
+        watch = partial(self._watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes, delay=delay)
         return self._watching([watch(topics.of_queue(name), key=name) for name in queues])
 
     def replies(self, recipients: Sequence[str] | None, wake: Wake) -> Watching:
         """Wake when `claim_reply` would return a reply."""
         default = [self._settings.principal or ANY_RECIPIENT]
         names = default if recipients is None else recipients and checked_names(recipients, "recipients")
-        return self._watching([Watch(topics.OUTBOX, self._of_recipients, name, wake) for name in names])
+        return self._watching([self._watch(topics.OUTBOX, self._of_recipients, name, wake) for name in names])
 
     def end(self, task_id: str, wake: Wake) -> Watching:
         """Wake when a task, or its latest retry, has ended."""
-        return self._watching([Watch(topics.OUTBOX, self._of_tasks, task_id, wake)])
+        return self._watching([self._watch(topics.OUTBOX, self._of_tasks, task_id, wake)])
 
     def claimable(self, queues: Sequence[str]) -> list[str]:
         """Return the queues that have a claimable task now."""
@@ -65,10 +70,14 @@ def _look(
     settings: Settings,
     method: Callable[[ReadinessRepository, Collection[str]], dict[str, Outlook]],
     keys: Collection[str],
+    listening: sa.Connection | None = None,
 ) -> dict[str, Outlook]:
-    return transactions.read(
-        lambda connection: method(ReadinessRepository(Unit(connection, settings)), keys), by_index=True
-    )
+    def look(connection: sa.Connection) -> dict[str, Outlook]:
+        return method(ReadinessRepository(Unit(connection, settings)), keys)
+
+    if listening is None or transactions.stand_in is not None:
+        return transactions.read(look, by_index=True)
+    return look(listening)
 
 
 class Alarm:

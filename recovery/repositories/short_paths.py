@@ -23,10 +23,11 @@ from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.claimable import ONE, Form, Search, SearchResult, SearchRow, claimable_tasks
 from recovery.storage import topics
 from recovery.storage.backends.compiled import built_once
+from recovery.storage.backends.postgresql.sessions import PLANNER_SETTINGS, swap_settings
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW
 from recovery.storage.schema import Tables
-from recovery.storage.transactions import NeedsLongPath
+from recovery.storage.transactions import NeedsLongPath, allows_short_paths
 
 FENCE_MAX: Final = 2**63 - 1
 ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
@@ -69,10 +70,15 @@ def are_different(claims: Iterable[Claim]) -> bool:
 
 
 class ShortPaths(Repository):
-    """Runs the statements. Use it only if the unit `has_short_paths`."""
+    """Runs the statements. `finish` and `claim` are only for a unit that `has_short_paths`."""
 
     def may_send(self, message: NewMessage) -> bool:
-        """Whether only its times can keep the task of a message from being pending."""
+        """Whether to use `send`: only the message's times may be able to keep its task from being pending.
+
+        In a caller's transaction, the planner is not set up for a lookup. A message with a random id needs none.
+        """
+        if not (self.unit.has_short_paths or (message.has_random_id and allows_short_paths(self.backend))):
+            return False
         is_alone = message.key is None and message.parent is None and message.caller is None
         is_work = message.result is None and message.max_attempts != QUESTION_ATTEMPTS
         return is_alone and is_work and message.hops < self.settings.max_hops
@@ -82,17 +88,29 @@ class ShortPaths(Repository):
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
         times = {"delay": delay, "run_at": message.run_at, "expires_in": message.expires_in, "until": message.deadline}
-        row = self.fetch_first(SentRow, _send(self.tables, tuple(inbox), tuple(task)), **values, **times)
+        statement = _send(self.tables, tuple(inbox), tuple(task), may_be_purged=not message.has_random_id)
+        row = self.fetch_first(SentRow, statement, **values, **times)
         if row is not None and row.has_task:
             self.unit.announce(topics.of_queue(message.queue))
         return row
 
-    def finish(self, ends: Sequence[End]) -> Collection[str]:
-        """End the usual ones of different tasks as done, and return their ids. Locked ones are left."""
+    def finish_for_caller(self, end: End) -> bool:
+        """End a usual task in a caller's transaction. Return False, and change nothing, for any other task."""
+        if not (allows_short_paths(self.backend) and may_end(end.claim)):
+            return False
+        former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
+        return bool(self.finish([end], former_settings))
+
+    def finish(self, ends: Sequence[End], former_settings: Mapping[str, str] | None = None) -> Collection[str]:
+        """End the usual ones of different tasks as done, and return their ids. Locked ones are left.
+
+        The same statement restores `former_settings`. The server has planned it by then.
+        """
         by_number = all(end.number is not None for end in ends)
-        statement = _finish(self.tables, by_number=by_number)
-        values = {"now": self.host_time(), "ends": _as_lines(ends)}
-        ((places, written),) = self.backend.execute(self.connection, statement, values).rows
+        settings = former_settings or {}
+        statement = _finish(self.tables, tuple(settings), by_number=by_number)
+        values = {"now": self.host_time(), "ends": _as_lines(ends), **settings}
+        ((places, written, *_),) = self.backend.execute(self.connection, statement, values).rows
         if not places:
             return ()
         check_count(written, 2 * len(places))
@@ -137,7 +155,9 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 
 
 @cache
-def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str]) -> sa.Executable:
+def _send(
+    tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str], *, may_be_purged: bool
+) -> sa.Executable:
     """The times are those of `NewMessage.times`. The clock is read after the wait for another sender.
 
     If a purge has just deleted this message, the statement's snapshot still has it, and also the old first fence. The
@@ -157,9 +177,11 @@ def _send(tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str])
     deadline = sa.func.coalesce(seconds("until"), available_at + seconds("expires_in"))
     values = parameters(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
     values |= {"received_at": new.c.now, "available_at": available_at, "deadline": deadline}
-    old = tables.inbox.alias("old")
-    purged = sa.select(old.c.number).where(old.c.task_id == message["task_id"]).scalar_subquery()
-    in_time = sa.select(*values.values()).where(deadline > available_at, purged.is_(None))
+    in_time = sa.select(*values.values()).where(deadline > available_at)
+    if may_be_purged:
+        old = tables.inbox.alias("old")
+        purged = sa.select(old.c.number).where(old.c.task_id == message["task_id"]).scalar_subquery()
+        in_time = in_time.where(purged.is_(None))
     task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(ONE).cte("task")
     return built_once(sa.select(new, sa.exists().select_from(task).label("has_task")))
 
@@ -212,11 +234,12 @@ def _end(
 
 
 @cache
-def _finish(tables: Tables, *, by_number: bool) -> sa.Executable:
+def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) -> sa.Executable:
     now = _clock()
     ends = _valid_ends(tables, now, by_number=by_number)
     places = sa.func.array_agg(ends.c.place)
-    return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written")))
+    settings = [sa.func.set_config(_text(name), sa.bindparam(name, type_=sa.Text), sa.true()) for name in setting_names]
+    return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written"), *settings))
 
 
 @cache

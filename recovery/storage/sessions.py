@@ -12,6 +12,8 @@ from weakref import WeakKeyDictionary
 import sqlalchemy as sa
 
 from recovery.errors import Misconfigured
+from recovery.storage import topics
+from recovery.storage.backends import backend_of
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Savepoints, Work
 
@@ -101,6 +103,30 @@ class SessionSavepoints(Savepoints):
             return work()
 
         return super()._guarded(in_session)
+
+    def _announce_changes(self) -> None:
+        """Wait for the session's commit: on PostgreSQL, transactions with a NOTIFY commit one at a time."""
+        if self._backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
+            super()._announce_changes()  # The owner of that connection decides when it commits.
+        elif changed := topics.pop_changed(self.connection):
+            if self._session not in _unannounced:
+                _unannounced[self._session] = WeakKeyDictionary()
+                sa.event.listen(self._session, "after_commit", _announce_committed)
+            _unannounced[self._session].setdefault(self.connection, set()).update(changed)
+
+
+_unannounced: Final[WeakKeyDictionary[Session, WeakKeyDictionary[sa.Connection, set[str]]]] = WeakKeyDictionary()
+"""The topics that each session has changed on each of its connections."""
+
+
+def _announce_committed(session: Session) -> None:
+    """The session still has its connections. Those of transactions that were rolled back are closed."""
+    by_connection = _unannounced[session]
+    for connection in list(by_connection):
+        if not connection.in_transaction():  # Otherwise, only a savepoint has ended.
+            changed = by_connection.pop(connection)
+            if not (connection.closed or connection.invalidated):
+                backend_of(connection).notify(connection, changed)
 
 
 def _announce_write(session: Session, table: sa.Table) -> None:

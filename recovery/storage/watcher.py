@@ -1,20 +1,22 @@
 """Wakes those who wait: one thread and one listening connection for each database of a process.
 
 When a topic changes, the thread looks once for everybody who watches it, and wakes those for whom there is something.
-They all still poll slowly, so nothing here is needed for a correct result, and no error is raised.
+In a fleet of workers, most of these threads wait a moment first: see `WakeDelay`.
+Those who wait still poll slowly, so nothing here is needed for a correct result, and no error is raised.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import random
 import select
 import socket
 import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -34,6 +36,9 @@ HEAD_START_SECONDS: Final = 0.02
 REST_FACTOR: Final = 10
 REST_SECONDS_MAX: Final = 0.1
 COMPETITORS_MAX: Final = 2
+RIVAL_SECONDS: Final = 0.014
+"""What each rival adds to the longest delay. However many workers are idle, one of them looks after about this time."""
+DELAY_SECONDS_MAX: Final = 1.0
 
 logger = logging.getLogger("recovery")
 
@@ -45,7 +50,40 @@ class Outlook(NamedTuple):
     next_seconds: float | None = None
 
 
-Look = Callable[[Collection[str]], Mapping[str, Outlook]]
+Look = Callable[[Collection[str], sa.Connection | None], Mapping[str, Outlook]]
+"""Looks up some keys: on the listening connection if it is given, and otherwise in a transaction of its own."""
+
+
+class WakeDelay:
+    """How long a worker leaves new tasks to its rivals, the other workers of the same queues.
+
+    Every notice reaches all of them, and only one gets the task. So a worker that has just had a task is woken at once,
+    and each look without a task in between doubles its delay. It has no lock: a race costs one more look or one delay.
+    """
+
+    def __init__(self) -> None:
+        self.rivals = 0
+        self.interrupt: Callable[[], None] | None = None
+        """Ends the wait of the watcher, while there is one."""
+        self._seconds = 0.0
+        self._has_worked = False
+
+    def reset(self) -> None:
+        """Call this when the worker has claimed or ended a task."""
+        self._seconds = 0.0
+        self._has_worked = True
+        if (interrupt := self.interrupt) is not None:
+            interrupt()
+
+    def count_look(self) -> None:
+        """Double the delay, unless the worker has had a task since the last look."""
+        if not self._has_worked:
+            self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
+        self._has_worked = False
+
+    def longest_seconds(self) -> float:
+        """Return the upper bound of the next delay."""
+        return self._seconds
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -56,12 +94,14 @@ class Watch:
     for the same rows, only a few are woken at a time.
     """
 
+    engine: sa.Engine
     topic: str
     look: Look
     key: str
     wake: Callable[[], object]
     is_eager: bool = False
     competes: bool = False
+    delay: WakeDelay | None = None
 
 
 @dataclass(slots=True)
@@ -114,7 +154,9 @@ class _Watcher:
         with self._interrupted, self._interrupt, suppress(Exception), self._connection:
             while (names := self._watched()) is not None:
                 changes = self._read(names)
-                if changes.certain or changes.possible:
+                self._schedule(changes)
+                if self._look_at() <= time.monotonic() and self._wait_for_rivals():
+                    changes = self._read(names)
                     self._schedule(changes)
                 self._sleep(min(changes.read_at, self._look_if_due(), self.linger_until))
 
@@ -142,9 +184,10 @@ class _Watcher:
     def _connect(self) -> None:
         pool = self._engine.pool.recreate()  # The engine's own pool may have no connection to spare.
         self._connection.callback(pool.dispose)
-        pooled = pool.connect()
-        self._connection.callback(pooled.invalidate)
-        self._listener, self._connect_at = backend_of(self._engine).listener(pooled), math.inf
+        connection = sa.Connection(self._engine, pool.connect())
+        self._connection.callback(connection.invalidate)
+        self._listener = backend_of(self._engine).listener(connection)
+        self._connect_at = math.inf
         if self._listener is None:
             self._connection.close()
 
@@ -153,22 +196,48 @@ class _Watcher:
         with _lock:
             for name in self.topics.keys() & {*changes.certain, *changes.possible}:
                 topic = self.topics[name]
-                if name in changes.certain and all(watch.is_eager for watch in topic.watches):
+                if name in changes.certain and all(watch.is_eager for watch in topic.watches) and not self._delays():
                     eager += topic.watches
                     topic.look_at = min(topic.look_at, time.monotonic() + HEAD_START_SECONDS)
                 else:
                     topic.look_at = 0.0
         _wake(eager)
 
-    def _look_if_due(self) -> float:
-        """Look at the topics whose time has come. Return when to call this again."""
-        now, again_at = time.monotonic(), math.inf
-        watches: dict[Look, list[Watch]] = defaultdict(list)
+    def _delays(self) -> set[WakeDelay]:
+        """Return the delays of all watches, or none if any watch wants to be woken at once."""
+        delays = set()
         with _lock:
             for topic in self.topics.values():
-                look_at = max(topic.look_at, topic.rest_until)
-                again_at = min(again_at, look_at)
-                if look_at <= now:
+                for watch in topic.watches:
+                    if watch.delay is None or not watch.delay.longest_seconds():
+                        return set()
+                    delays.add(watch.delay)
+        return delays
+
+    def _wait_for_rivals(self) -> bool:
+        """Wait for a random part of the delay, and return whether there is one. Notices stay in the socket."""
+        delays = self._delays()
+        for delay in delays:
+            delay.interrupt = self.interrupt
+        if seconds := min((delay.longest_seconds() for delay in delays), default=0.0):
+            self._sleep(time.monotonic() + random.uniform(0, seconds), listens=False)
+        for delay in delays:
+            delay.interrupt = None
+        return bool(delays)
+
+    def _look_at(self) -> float:
+        """Return when the next look is due."""
+        with _lock:
+            return min((max(topic.look_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
+
+    def _look_if_due(self) -> float:
+        """Look at the topics whose time has come. Return when to call this again, which is at once after a look."""
+        now = time.monotonic()
+        watches: dict[Look, list[Watch]] = defaultdict(list)
+        with _lock:
+            again_at = self._look_at()
+            for topic in self.topics.values():
+                if max(topic.look_at, topic.rest_until) <= now:
                     topic.look_at = math.inf
                     for watch in topic.watches:
                         watches[watch.look].append(watch)
@@ -177,13 +246,18 @@ class _Watcher:
         return again_at
 
     def _look(self, look: Look, watches: Sequence[Watch]) -> None:
-        keys, began = {watch.key for watch in watches}, time.thread_time()
+        keys = {watch.key for watch in watches}
+        began = time.thread_time()
+        # Another engine with the same URL may have another search path or role.
+        listener = self._listener if watches[0].engine is self._engine else None
         try:
-            outlooks = look(keys)
+            with nullcontext() if listener is None else listener.lent() as connection:
+                outlooks = look(keys, connection)
         except Exception as error:  # noqa: BLE001 - those who wait report an outage
             logger.debug("Polling for tasks has failed: %s", type(error).__name__)
             outlooks = dict.fromkeys(keys, Outlook(None, RETRY_SECONDS))
-        now, cpu_seconds = time.monotonic(), time.thread_time() - began
+        now = time.monotonic()
+        cpu_seconds = time.thread_time() - began
         with _lock:
             for watch in watches:
                 if topic := self.topics.get(watch.topic):
@@ -194,12 +268,14 @@ class _Watcher:
                     behind_seconds = (ready_seconds or 0.0) if watch.is_eager and not watch.competes else 0.0
                     rest_seconds = max(cpu_seconds * REST_FACTOR, behind_seconds / REST_FACTOR)
                     topic.rest_until = now + min(rest_seconds, REST_SECONDS_MAX)
+        for delay in {watch.delay for watch in watches if watch.delay is not None}:
+            delay.count_look()
         _wake([watch for watch in watches if outlooks[watch.key].ready_seconds is not None])
 
-    def _sleep(self, until: float) -> None:
+    def _sleep(self, until: float, *, listens: bool = True) -> None:
         sockets = select.poll()
         sockets.register(self._interrupted, select.POLLIN)
-        if self._listener is not None and self._listener.socket is not None:
+        if listens and self._listener is not None and self._listener.socket is not None:
             sockets.register(self._listener.socket, select.POLLIN)
         if self._interrupted.fileno() in dict(sockets.poll(max(0.0, until - time.monotonic()) * 1000)):
             self._interrupted.recv(4096)

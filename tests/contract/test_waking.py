@@ -15,7 +15,7 @@ from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
 
 PATIENCE_SECONDS = 20
-LISTENERS = "FROM pg_stat_activity WHERE datname = current_database() AND query LIKE 'LISTEN%'"
+LISTENERS = "FROM pg_stat_activity WHERE datname = current_database() AND query ~ '^(LISTEN|SELECT min)'"
 
 
 @pytest.fixture

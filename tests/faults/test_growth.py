@@ -209,6 +209,8 @@ def work(measure, queue, clock):
     got = measure("exchange", queue.runtime.exchange, Exchange("w", updates, [Demand(QUEUES, 2)], QUEUES))
     updates = [Update(claim, Action.FINISH) for claim in got.claims]
     measure("usual exchange", queue.runtime.exchange, Exchange("w", updates, [Demand(("a",), 2)], numbers=got.numbers))
+    separately = [Demand((name,), 1) for name in ("empty", "paused", "a")]
+    measure("exchange for several queues", queue.runtime.exchange, Exchange("w", demands=separately))
     measure("finish with a key", queue.finish, measure("claim with a key", queue.claim, "w", ["keyed"]), 1)
     for names in (["paused"], ["empty"], ["paused", "empty"]):
         assert measure(f"claim of {names}", queue.claim, "w", names) is None

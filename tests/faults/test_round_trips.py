@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 from dataclasses import replace
 
 import psycopg
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.orm import sessionmaker
 
 from benchmarks.harness.databases import Tables
 from benchmarks.torture.proxy import relaying
@@ -16,6 +18,7 @@ from recovery import App, Fenced, Message, Queue, StatementFailed, migrate
 from recovery.model.exchange import LOCKED, Action, Demand, Exchange, Update
 from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.testing import run_claimable
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 from tests.plugins.queues import LEASE_SECONDS
 from tests.plugins.steps import started
@@ -86,6 +89,52 @@ def test_9_17_the_usual_call_has_two_round_trips(database_url, clock):
         for name in usual_calls(queue):
             counts[name], before = relay.round_trips - before, relay.round_trips
     assert counts == dict.fromkeys(counts, 2)
+
+
+@only_postgresql
+def test_9_17_the_round_trips_of_a_session(database_url, monkeypatch):
+    """The example of the README: a request that sends, and a function with one statement. Both count their notice."""
+    monkeypatch.setattr("recovery.storage.backends.postgresql.notices.NOTICES_MAX", 1000)
+    with relaying(Tables(database_url)) as relay, Queue.open(relay.url, principal="me") as queue:
+        engine = sa.create_engine(relay.url.replace("postgresql:", "postgresql+psycopg:"))
+        app = App(session=sessionmaker(engine), principal="me")
+        at_start = []
+
+        @app.task(session=True)
+        def confirm(session):
+            at_start.append(relay.round_trips)
+            session.execute(sa.text("SELECT 1"))
+
+        requests = []
+        for _ in range(3 * WARM_UP):
+            before = relay.round_trips
+            with app.session.begin() as session:
+                queue.on(session).send(confirm.message())
+            requests.append(relay.round_trips - before)
+        Worker(queue, app).run(drain=True)
+        engine.dispose()
+    assert min(requests) == 2 + 5  # The request has a BEGIN and a COMMIT anyway.
+    assert min(later - earlier for earlier, later in itertools.pairwise(at_start)) == 10 + 1
+
+
+@only_postgresql
+def test_9_18_the_worker_restores_the_planner_before_it_commits(queue, engine):
+    """The session's listeners and deferred triggers run after the task is finished."""
+    app = App(session=sessionmaker(engine))
+    settings = []
+
+    def read_settings(session):
+        settings.append(session.execute(sa.text("SELECT name, setting FROM pg_settings")).all())
+
+    @app.task(session=True)
+    def confirm(session):
+        session.execute(sa.text("SET LOCAL enable_hashjoin = off"))
+        read_settings(session)
+        sa.event.listen(session, "before_commit", read_settings)
+
+    queue.send(confirm.message())
+    assert [outcome.state for outcome in run_claimable(queue, app)] == ["done"]
+    assert settings == [settings[0]] * 2
 
 
 def test_9_17_the_usual_call_goes_straight_to_the_driver(queue, monkeypatch):

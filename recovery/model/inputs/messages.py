@@ -96,6 +96,8 @@ class NewMessage(Options):
     """The row of the task that waits for this one."""
     has_default_attempts: bool = False
     """Whether the sender gave no `max_attempts` (clause 4.27). That is no part of the fingerprint."""
+    has_random_id: bool = False
+    """Whether its id was generated just now, so that no earlier message can have had it."""
     is_retry: bool = False
     inherits_recipient: bool = False
     """Whether the reply goes to whoever gets that of the parent (clause 6.4)."""
@@ -141,12 +143,15 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
     if isinstance(payload, Message):
         raise InvalidEnvelope("A Message already names its queue. Write queue.send(message).", field="payload")
     queue = checked_text(to, "to")
-    if fields["message_id"] is None:
+    has_random_id = fields["message_id"] is None
+    if has_random_id:
         fields["message_id"] = secrets.token_hex(12)
     plain: Any = payload
     if type(payload) is not dict and is_model(payload):
         plain = without_models(payload, "payload", is_payload=True)
-    return _encoded(Envelope(sender=sender, payload=plain, queue=queue, **fields), settings)
+    message = _encoded(Envelope(sender=sender, payload=plain, queue=queue, **fields), settings)
+    message.has_random_id = has_random_id
+    return message
 
 
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:
@@ -193,6 +198,7 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
             raise InvalidEnvelope("A message in then gets its id from the task. Leave out message_id.", field="then")
         check_no_budget(following)
         following.message_id = f"{THEN_PREFIX}{task_id}:{position}"
+        following.has_random_id = False
         following.task_id = make_task_id(following.sender, following.message_id)
         following.inherits_recipient = message.reply_to is SENDER
         new.append(following)

@@ -39,6 +39,7 @@ from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.base import among_parameter
 from recovery.repositories.leases import has_overdue
 from recovery.repositories.limits import has_limits
+from recovery.repositories.rows import Row
 from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, PlacedRow, has_bookmarked_row, place_in, table_id
 from recovery.repositories.tasks.queries import (
     CLAIMED_COLUMNS,
@@ -95,6 +96,14 @@ class Search(NamedTuple):
 
 class SearchRow(ClaimableTaskRow, PlacedRow):
     """A task that a search has locked."""
+
+
+class QueueRow(Row):
+    """A row of `queue_summaries`."""
+
+    queue: str
+    has_work: bool
+    is_limited: bool
 
 
 class SearchResult(NamedTuple):
@@ -164,6 +173,25 @@ def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
     ending = (next_priority, *checks.c)
     last = sa.select(*(NULL for _ in locked.selected_columns), *ending)
     return sa.union_all(locked.add_columns(*(NULL.label(column.name) for column in ending)), last).limit(LIMIT)
+
+
+@cache
+def queue_summaries(tables: Tables) -> sa.Executable:
+    """Select whether each of `:queues` has a pending task whose time has come, and whether it has limits.
+
+    Each priority is read backwards from now, because PostgreSQL's dead rows are at the start.
+    """
+    tasks: Any = tables.tasks.alias("t")
+    name = queue_names()
+    priorities = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p")
+    claimable = _claimable(tasks, name, priorities.c.column1, has_bookmark=False)
+    newest = claimable.order_by(None).order_by(tasks.c.available_at.desc(), tasks.c.number.desc())
+    with_work = sa.select(ONE).where(_has_any(newest, has_bookmark=False)).select_from(priorities)
+    has_pending = last_pending(tasks, name).scalar_subquery().is_not(None)
+    has_work = sa.case((has_pending, _has_any(with_work, has_bookmark=False)), else_=sa.false())
+    limits = tables.limits
+    limit = sa.select(limits.c.queue).where(limits.c.queue == name).correlate_except(limits).scalar_subquery()
+    return sa.select(name.label("queue"), has_work.label("has_work"), limit.is_not(None).label("is_limited"))
 
 
 @cache

@@ -24,11 +24,13 @@ from recovery.repositories.short_paths import ShortPaths
 from recovery.repositories.tasks import bookmarks
 from recovery.repositories.tasks.budgets import BudgetRepository
 from recovery.repositories.tasks.claimable import (
+    QueueRow,
     Search,
     SearchResult,
     SearchRow,
     claimable_tasks,
     has_many_in_time,
+    queue_summaries,
     tasks_in_time,
 )
 from recovery.repositories.tasks.endings import EndingRepository
@@ -75,6 +77,13 @@ class ClaimRepository(Repository):
         search = self.new_search(queues, limit, with_isolated=with_isolated)
         result = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
         return self.finish_claim(owner, search, self._run(search) if result is None else result)
+
+    def queues_with_work(self, queues: Sequence[str]) -> set[str]:
+        """Return the queues that may have a claimable task, and record which of all these have limits."""
+        names = [checked_text(queue, "queues") for queue in queues]
+        rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
+        self.limited.update(row.queue for row in rows if row.is_limited)
+        return {row.queue for row in rows if row.has_work}
 
     def new_search(
         self, queues: Sequence[str], limit: int, *, with_isolated: bool, applies_limits: bool = False

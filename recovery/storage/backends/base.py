@@ -84,6 +84,10 @@ class Listener(Protocol):
         """Return what has changed since the last call, without waiting. `topics` are those of interest."""
         ...
 
+    def lent(self) -> AbstractContextManager[sa.Connection | None]:
+        """Lend the listening connection for lookups, if it can run them. Call `read` afterwards, before any wait."""
+        ...
+
 
 class Backend(Protocol):
     """One database system. The two are in `postgresql/backend.py` and `sqlite/backend.py`.
@@ -235,7 +239,7 @@ class Backend(Protocol):
         """Tell listeners of changed topics: now, or in a transaction when that commits."""
         ...
 
-    def listener(self, pooled: sa.PoolProxiedConnection) -> Listener | None:
+    def listener(self, connection: sa.Connection) -> Listener | None:
         """Make a listener of a connection that nothing else uses. Return None if it cannot be one."""
         ...
 

@@ -23,8 +23,9 @@ from recovery.model import states
 from recovery.model.messages import Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
-from recovery.queue.methods import resume_to_finish
+from recovery.queue.methods import finish_before_commit, resume_to_finish
 from recovery.queue.places import is_same_place
+from recovery.repositories.short_paths import End
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends import backend_of
 from recovery.storage.sessions import is_instance
@@ -199,7 +200,7 @@ class Sessions:
                 raise ending.pause
             assert ending.update is not None
             then = result.then if isinstance(result, handlers.Finish) else ()
-            self._finish(session, attempt, json.loads(ending.update.result), then)
+            self._finish(session, attempt, ending.update.result, then)
         except Fenced as error:
             attempt.needs_renewal = False
             attempt.lost_reason = error.reason
@@ -213,12 +214,15 @@ class Sessions:
             if not (connection.closed or connection.in_transaction() or session.get_transaction() is None):
                 roll_back_driver(connection)
 
-    def _finish(self, session: Session, attempt: Attempt, result: Any, then: Sequence[Message]) -> None:
+    def _finish(self, session: Session, attempt: Attempt, result_json: str, then: Sequence[Message]) -> None:
         methods, claim = self._queue.on(session), attempt.claim
         if attempt.has_own_finish:
             task = methods.task(claim.task_id)
             if task is not None and (task.state, task.owner, task.fence) == (states.DONE, claim.owner, claim.fence):
                 return
+        if not then and finish_before_commit(methods, End(claim, result_json, attempt.number)):
+            return
+        result = json.loads(result_json)
         try:
             methods.finish(claim, result, then)
         except Fenced:  # On SQLite, the function's own writes keep the worker from renewing the lease.

@@ -18,6 +18,7 @@ from recovery.model.messages import Claim
 from recovery.model.states import FAILED, WORKER_STOPPED
 from recovery.queue import Queue
 from recovery.storage.log import lasting_logger
+from recovery.storage.watcher import WakeDelay
 from recovery.worker.execution.attempt import Attempt, Kind, Outcome, Stuck
 from recovery.worker.execution.callees import Callee
 from recovery.worker.execution.slots import Slots
@@ -106,6 +107,7 @@ class WorkerState(Lifecycle):
         self.slot_count = sum(group.count for group in slots)
         self.run = RunState()
         """The current run, or the last one."""
+        self.wake_delay = WakeDelay()
         self.is_retiring = False
         self.stop_reason = WORKER_STOPPED
         """What the history says of the tasks that a stop interrupts."""

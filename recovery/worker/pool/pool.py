@@ -26,8 +26,7 @@ from recovery.model.messages import Claim
 from recovery.model.states import FAILED
 from recovery.model.traces import untraced
 from recovery.operations import maintenance
-from recovery.queue import Queue
-from recovery.queue.queue import database_runtime
+from recovery.queue import Queue, database_runtime
 from recovery.storage.forks import is_patched
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
@@ -172,6 +171,7 @@ class WorkerPool:
             worker.execution_state.tasks_left = config.max_tasks or math.inf
             if worker.execution_state.slot_count == 1:  # With more, a program may belong to any attempt.
                 worker.after_interruption = partial(_end_programs, worker)
+                _keep_one_connection(queue)
             if config.max_tasks:
                 stack.enter_context(_handing_over(worker, self._handovers[number - 1]))
             if config.drain and number == 1 and not self._has_begun[0]:
@@ -290,6 +290,12 @@ def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
     data = pickle.dumps((healths, worker.chores.sweep_at))
     if worker.execution_state.tasks_left <= 0 and len(data) <= HANDOVER_BYTES:
         note.write(data)
+
+
+def _keep_one_connection(queue: Queue) -> None:
+    """With one slot, only chores ever need a second one. Idle, it would use up the server's connections."""
+    if queue.runtime.url.get_backend_name() == "postgresql":
+        database_runtime(queue).transactions.keeps_one_connection = True
 
 
 def _end_programs(worker: Worker, attempt: Attempt) -> None:

@@ -1,0 +1,108 @@
+"""A session announces its sends after its commit, so that transactions do not take turns to commit (9.12)."""
+
+import asyncio
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from recovery import InboxRepository
+from tests.plugins.databases import only_postgresql
+
+pytestmark = only_postgresql
+each_driver = pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "psycopg_async", "asyncpg"])
+
+
+@pytest.fixture
+def queue(open_queue):
+    return open_queue(clock=None, principal="shop")
+
+
+@pytest.fixture
+def count_notices(database_url, monkeypatch):
+    """Returns how many notices have arrived since the last call."""
+    monkeypatch.setattr("recovery.storage.backends.postgresql.notices.NOTICES_MAX", 1000)
+    notices = []
+
+    def count():
+        listener.execute("NOTIFY recovery")  # It arrives after all others.
+        arrived = len(notices) - 1
+        notices.clear()
+        return arrived
+
+    with psycopg.connect(database_url, autocommit=True) as listener:
+        listener.add_notify_handler(notices.append)
+        listener.execute("LISTEN recovery")
+        yield count
+
+
+def in_session(url, driver, scenario):
+    """Call `scenario` with a session whose engine has only one connection."""
+    url = sa.make_url(url).set(drivername=f"postgresql+{driver}")
+
+    async def main():
+        engine = create_async_engine(url, pool_size=1, max_overflow=0)
+        async with AsyncSession(engine) as session:
+            await session.run_sync(scenario)
+        await engine.dispose()
+
+    if "async" in driver:
+        asyncio.run(main())
+        return
+    engine = sa.create_engine(url, pool_size=1, max_overflow=0)
+    with Session(engine) as session:
+        scenario(session)
+    engine.dispose()
+
+
+@each_driver
+def test_9_12_a_session_notifies_once_after_its_commit(queue, database_url, count_notices, driver):
+    """Not for a savepoint or a rollback. The connection is as it was afterwards, so a later rollback still works."""
+
+    def scenario(session):
+        notices_at_commit = []
+        sa.event.listen(session, "after_commit", lambda _: notices_at_commit.append(count_notices()))
+        with session.begin_nested():
+            queue.on(session).send("mail", {})
+        InboxRepository(session, queue.settings).send("index", {})
+        session.commit()
+        assert notices_at_commit == [0, 0]
+        assert count_notices() == 1
+
+        queue.on(session).send("mail", {})
+        session.rollback()
+        session.execute(sa.text("SELECT 1"))
+        session.commit()
+        assert notices_at_commit == [0, 0, 0]
+        assert count_notices() == 0
+
+    in_session(database_url, driver, scenario)
+    assert queue.counts().received == 2
+
+
+@each_driver
+def test_9_12_a_lost_notice_does_not_fail_the_commit(queue, database_url, engine, driver):
+    def scenario(session):
+        process_id = session.scalar(sa.text("SELECT pg_backend_pid()"))
+
+        def cut(_session):
+            with engine.connect() as other:
+                other.exec_driver_sql(f"SELECT pg_terminate_backend({process_id}, 5000)")
+
+        sa.event.listen(session, "after_commit", cut, once=True)
+        for _ in range(2):
+            queue.on(session).send("mail", {})
+            session.commit()
+
+    in_session(database_url, driver, scenario)
+    assert queue.counts().received == 2
+
+
+def test_9_12_a_session_on_a_connection_notifies_with_that_connection(queue, engine, count_notices):
+    """Such a session need not commit at all."""
+    with engine.begin() as connection:
+        queue.on(Session(connection)).send("mail", {})
+        assert count_notices() == 0
+    assert count_notices() == 1
