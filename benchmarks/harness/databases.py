@@ -24,6 +24,7 @@ AUTH = AuthContext(SENDER)
 IMAGE = os.environ.get("RECOVERY_POSTGRES_IMAGE") or "postgres:17"
 NAMES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
 LOOPBACK = "127.0.0.1"
+WITHOUT_DOCKER = "Use --embedded instead, which starts PostgreSQL without Docker."
 STORE_AT_ONCE = 1000
 START_SECONDS = 60.0
 DAY_SECONDS = 24 * 3600
@@ -191,19 +192,26 @@ def embedded() -> Iterator[Database]:
 @contextlib.contextmanager
 def container(image: str) -> Iterator[Database]:
     """A PostgreSQL server in a container for this run."""
-    require("--container", "psycopg", "testcontainers")
+    try:
+        require("--container", "psycopg", "testcontainers")
+    except Misconfigured as error:
+        raise Misconfigured(f"{error}\n{WITHOUT_DOCKER}") from error
     from docker.errors import DockerException
     from testcontainers.community.postgres import PostgresContainer
 
     try:
-        # A port that Docker chooses would change with a restart.
         server = PostgresContainer(image, password=secrets.token_hex(16))
         docker = server.get_docker_client()
+    except DockerException as error:
+        reason = "--container needs Docker, which is not installed, is not running, or is closed to this user."
+        raise Misconfigured(f"{reason} {WITHOUT_DOCKER}") from error
+    try:
+        # A port that Docker chooses would change with a restart.
         is_local = docker.host() in ("localhost", LOOPBACK)  # Otherwise, its loopback would be out of reach.
         server.ports["5432"] = (LOOPBACK if is_local else "", free_port())  # type: ignore[assignment]
         server.start()
     except DockerException as error:
-        raise Misconfigured(f"--container could not start {image} with Docker: {error}") from error
+        raise Misconfigured(f"--container could not start {image} with Docker: {error}\n{WITHOUT_DOCKER}") from error
 
     def crash() -> None:
         server.get_wrapped_container().kill()
