@@ -9,7 +9,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
@@ -39,6 +39,8 @@ class Command:
     process: subprocess.Popen[bytes]
     log: IO[bytes]
     exchanges_file: Path
+    tasks_by_process: Counter[str] = field(default_factory=Counter)
+    """Of all runs so far."""
 
     def run(self, count: int) -> dict[str, float]:
         """Let the workers run so many new tasks, and return the figures."""
@@ -88,6 +90,7 @@ class Command:
         seconds = max(row.ended_at for row in rows) - min(row.claimed_at for row in rows)
         running = [row.ended_at - row.claimed_at for row in rows]
         shares = Counter(row.owner for row in rows).values()
+        self.tasks_by_process.update(row.owner for row in rows)
         return {
             "tasks_per_second": count / seconds,
             "running_median_ms": percentile_ms(running, 50),

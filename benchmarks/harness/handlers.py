@@ -1,5 +1,6 @@
 """The handlers of the `recovery work` that `commands.py` starts."""
 
+import asyncio
 import os
 from typing import Any
 
@@ -8,6 +9,7 @@ from recovery.handlers import Later
 from . import probes
 
 LATER_SECONDS = 3600
+WAIT_SECONDS = 0.02
 
 if probes.FILE_VARIABLE in os.environ:
     probes.record_exchanges(os.environ[probes.FILE_VARIABLE])
@@ -15,6 +17,11 @@ if probes.FILE_VARIABLE in os.environ:
 
 async def nothing(_payload: Any) -> None:
     """Succeed at once."""
+
+
+async def wait(_payload: Any) -> None:
+    """Wait, as for another service."""
+    await asyncio.sleep(WAIT_SECONDS)
 
 
 async def later(_payload: Any) -> None:

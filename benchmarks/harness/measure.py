@@ -9,7 +9,7 @@ import sys
 import textwrap
 import time
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -21,6 +21,8 @@ STAGES = ("receive", "claim", "finish", "claim_reply", "accept", "settle")
 """The calls on the way of a message. A point of `end-to-end` has the time of each."""
 TURNS = 5
 """How often two things take turns in one round, for their ratio."""
+ROUNDS_MIN = 3
+"""The spread of fewer rounds says too little about the noise."""
 COLUMNS = 80
 
 R = TypeVar("R")
@@ -42,6 +44,7 @@ class Sizes:
     """How much is measured, and which rows of a comparison."""
 
     processes: tuple[int, ...] = (1, 2, 4, 8)
+    workers: tuple[int, ...] = (1, 8, 32, 64)
     tasks: int = 2000
     rows: int = 100_000
     only: tuple[str, ...] = ()
@@ -55,6 +58,8 @@ class Sizes:
     minutes: float = 20.0
     rate: int | None = None
     holds_snapshot: bool = False
+    has_rounds: bool = False
+    """Whether `--rounds` was given."""
     round: int = 0
     """Which of the `--rounds` this is."""
 
@@ -110,15 +115,43 @@ def percentile_ms(seconds: Iterable[float], percent: float) -> float:
     return 1000 * ordered[math.ceil(percent / 100 * len(ordered)) - 1]
 
 
+def spread(values: Sequence[float]) -> float:
+    """The gap between the highest value and the lowest."""
+    return max(values) - min(values)
+
+
 def medians(points: Iterable[Point]) -> list[Point]:
     """Join the rounds: points that measured the same thing become one, with the median of each value."""
+    return [_median_point(rounds) for rounds in _rounds_of_each(points)]
+
+
+def medians_with_spread(points: Iterable[Point]) -> list[Point]:
+    """Join the rounds. A point with several also gets the spread of their rates, as a share of the median."""
+    joined = []
+    for rounds in _rounds_of_each(points):
+        point = _median_point(rounds)
+        if len(rounds) > 1:
+            rates = [own["tasks_per_second"] for own in rounds]
+            point = with_column(point, "spread_percent", 100 * spread(rates) / median(rates), after="tasks_per_second")
+        joined.append(point)
+    return joined
+
+
+def with_column(point: Point, name: str, value: float, *, after: str) -> Point:
+    """The point with one more value, which stands after another column."""
+    leading = list(point)[: list(point).index(after) + 1]
+    return {column: point[column] for column in leading} | {name: value} | point
+
+
+def _rounds_of_each(points: Iterable[Point]) -> Iterable[list[Point]]:
     groups: dict[tuple[Any, ...], list[Point]] = {}
     for point in points:
         groups.setdefault(tuple(value for value in point.values() if not isinstance(value, float)), []).append(point)
-    return [
-        {
-            name: median(point[name] for point in group if name in point) if isinstance(value, float) else value
-            for name, value in ChainMap(*sorted(group, key=len)).items()
-        }
-        for group in groups.values()
-    ]
+    return groups.values()
+
+
+def _median_point(rounds: list[Point]) -> Point:
+    return {
+        name: median(point[name] for point in rounds if name in point) if isinstance(value, float) else value
+        for name, value in ChainMap(*sorted(rounds, key=len)).items()
+    }

@@ -52,6 +52,8 @@ def _read(file: Path) -> tuple[str, list[Point]]:
         machines = (", ".join(f"{name}: {fact}" for name, fact in own.items()) for own in document.get("machines", ()))
         scenario = {"scenario": document.get("scenario", file.stem)}
         points = [scenario | point for point in document["points"]]
+        for name, others in document.get("other_scenarios", {}).items():
+            points += [{"scenario": name} | point for point in others]
         return str(document.get("conditions") or "\n\n".join(machines)), points
     except OSError as error:
         raise Misconfigured(f"{file} cannot be read: {error.strerror}.") from error

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from matplotlib import rc_context
-from matplotlib.figure import Figure
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure, SubFigure
 
 from .measure import STAGES, Point, cell
 
@@ -56,6 +58,9 @@ WORKER_COLOURS = {
     "FOR UPDATE": "#c0392b",
     "advisory lock": "#999999",
     "optimistic update": "#d9a02b",
+    "plain SKIP LOCKED": "#2e8b57",
+    "plain FOR UPDATE": "#c0392b",
+    "real recovery work": "#1f4e79",
 }
 LINES = {
     "callers": Lines(
@@ -92,9 +97,11 @@ def draw(name: str, points: list[Point], file: Path) -> None:
     """Draw the picture of a scenario."""
     if name == "peers":
         points = _headline_peers(points)
+    if name == "shapes":
+        points = [_with_delay(point) for point in points]
     with rc_context(STYLE):
         figure = Figure(layout="constrained")
-        if name == "contention":
+        if name in ("contention", "distant"):
             _contention(figure, points)
         elif name == "end-to-end":
             _stages(figure, points)
@@ -110,28 +117,58 @@ def draw(name: str, points: list[Point], file: Path) -> None:
 
 
 def _contention(figure: Figure, points: list[Point]) -> None:
-    """A row for each database, and in each panel a line for each way to claim. Large batches would dwarf the rest."""
-    points = [point for point in points if point.get("worker", "loop") != "loop" or point["batch"] == 1] or points
-    databases = _values(points, "database")
-    figure.set_size_inches(11, 0.5 + 2.9 * len(databases))
-    figure.supxlabel(CONTENTION_NOTE, fontsize=9)
-    for row, database in zip(figure.subplots(len(databases), 3, squeeze=False), databases, strict=True):
-        own = [point | {"line": _contention_line(point)} for point in points if point["database"] == database]
-        positions = {workers: position for position, workers in enumerate(sorted(_values(own, "workers")))}
-        for axes, (column, title) in zip(row, CONTENTION.items(), strict=True):
-            for line in _values(own, "line"):
-                shown = [point for point in own if point["line"] == line and column in point]
-                x, y = [positions[point["workers"]] for point in shown], [point[column] for point in shown]
-                style = "o-" if line.startswith("recovery") else "s--"
-                colour = WORKER_COLOURS[shown[0].get("worker", "loop")] if shown else OTHERS
-                axes.plot(x, y, style, color=colour, label=line, markersize=4)
-            axes.set_title(title, fontsize=10)
-            axes.set_xticks(range(len(positions)), map(str, positions))
-            axes.set(xlabel="workers", ylim=(-4, 100) if column.endswith("percent") else (0, 1.05 * axes.get_ylim()[1]))
-            axes.yaxis.set_major_formatter("{x:,.0f}")
-            axes.grid(axis="y")
-        row[0].set_ylabel(database, fontweight="bold")
-        row[-1].legend(loc="center left", bbox_to_anchor=(1, 0.5), fontsize=9)
+    """A row for each distant database, and below them one for each database without a delay."""
+    distant = [point for point in points if "round_trip_ms" in point]
+    near = [point for point in points if point not in distant]
+    # Large batches would dwarf the rest.
+    near = [point for point in near if point.get("worker", "loop") != "loop" or point["batch"] == 1] or near
+    rows = [(_distant_row, own) for own in _grouped(distant, "{database}").values()]
+    rows += [(_near_row, own) for own in _grouped(near, "{database}").values()]
+    heights = [3.8 if draw_row is _distant_row else 2.9 for draw_row, _ in rows]
+    figure.set_size_inches(11, 0.5 + sum(heights))
+    parts = figure.subfigures(len(rows), squeeze=False, height_ratios=heights, hspace=0.04)[:, 0]
+    for part, (draw_row, own) in zip(parts, rows, strict=True):
+        draw_row(part, own)
+    if near:
+        parts[-1].supxlabel(CONTENTION_NOTE, fontsize=9)
+
+
+def _distant_row(part: SubFigure, points: list[Point]) -> None:
+    distance_ms = median(point["round_trip_ms"] for point in points)
+    heading = f"{points[0]['database']}, {distance_ms:.1f} ms away, with handlers that wait 20 ms (both simulated)"
+    part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
+    rates, waits = part.subplots(1, 2, width_ratios=(2, 1))
+    lines = _grouped(points, "{worker}")
+    _workers_panel(rates, lines, "tasks_per_second")
+    _workers_panel(waits, lines, "lock_wait_percent")
+    for axes in (rates, waits):
+        axes.set_xlabel("workers, or slots of recovery work")
+    rates.legend([f"{name}: {cell(own[-1]['tasks_per_second'])}" for name, own in lines.items()], loc="upper left")
+
+
+def _near_row(part: SubFigure, points: list[Point]) -> None:
+    heading = f"{points[0]['database']}, with no added delay and handlers that do nothing"
+    part.suptitle(heading, x=0.005, ha="left", fontweight="bold")
+    lines = _grouped([point | {"line": _contention_line(point)} for point in points], "{line}")
+    for axes, column in zip(part.subplots(1, len(CONTENTION)), CONTENTION, strict=True):
+        _workers_panel(axes, lines, column)
+    axes.legend(loc="center left", bbox_to_anchor=(1, 0.5), fontsize=9)
+
+
+def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> None:
+    """One figure over the number of workers, with a line for each way to claim."""
+    counts = sorted({point["workers"] for own in lines.values() for point in own})
+    for line, own in lines.items():
+        shown = [point for point in own if column in point]
+        positions = [counts.index(point["workers"]) for point in shown]
+        style = "o-" if "recovery" in line else "s--"
+        colour = WORKER_COLOURS[own[0].get("worker", "loop")]
+        axes.plot(positions, [point[column] for point in shown], style, color=colour, label=line, markersize=4)
+    axes.set_title(CONTENTION[column], fontsize=10, fontweight="normal")
+    axes.set_xticks(range(len(counts)), map(str, counts))
+    axes.set(xlabel="workers", ylim=(-4, 100) if column.endswith("percent") else (0, 1.05 * axes.get_ylim()[1]))
+    axes.yaxis.set_major_formatter("{x:,.0f}")
+    axes.grid(axis="y")
 
 
 def _contention_line(point: Point) -> str:
@@ -139,6 +176,10 @@ def _contention_line(point: Point) -> str:
     if worker == "loop":
         return "recovery, one task at a time" if point["batch"] == 1 else f"recovery, batches of {point['batch']}"
     return f"{worker} --slots {point['batch']}" if worker == "recovery work" else f"plain SQL: {worker}"
+
+
+def _with_delay(point: Point) -> Point:
+    return point | {"shape": f"{point['shape']} (+{point['delay_ms']:.1f} ms)"} if "delay_ms" in point else point
 
 
 def _headline_peers(points: list[Point]) -> list[Point]:
@@ -168,6 +209,14 @@ def _bar_text(point: Point, column: str, panel: list[Point]) -> str:
 def _values(points: list[Point], column: str) -> list[Any]:
     """The different values of a column, in the order in which they come."""
     return list(dict.fromkeys(point[column] for point in points))
+
+
+def _grouped(points: list[Point], template: str) -> dict[str, list[Point]]:
+    """The points, by the text that each makes of a template."""
+    groups: dict[str, list[Point]] = {}
+    for point in points:
+        groups.setdefault(template.format_map(point), []).append(point)
+    return groups
 
 
 def _lines(figure: Figure, points: list[Point], lines: Lines) -> None:
@@ -235,9 +284,7 @@ def _stages(figure: Figure, points: list[Point]) -> None:
 
 def _bars(figure: Figure, points: list[Point], column: str, label: str, title: str) -> None:
     """A panel for each title, and in it a bar for each label. Both are templates that a point fills."""
-    panels: dict[str, list[Point]] = {}
-    for point in points:
-        panels.setdefault(title.format_map(point), []).append(point)
+    panels = _grouped(points, title)
     heights = [len(own) for own in panels.values()]
     figure.set_size_inches(8, 0.28 * sum(heights) + 0.5 * len(heights))
     same_scale = column != BARS["peers"][0]  # One slot would vanish beside 500.

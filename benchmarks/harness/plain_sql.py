@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -64,18 +63,24 @@ class PlainClaim:
 
 
 class PlainSql:
-    """The four methods of `Queue` that a loop calls. Each thread has a connection."""
+    """The four methods of `Queue` that a loop calls, on one connection.
 
-    def __init__(self, tables: Tables, strategy: str) -> None:
-        self._tables, self._strategy, self._is_sqlite = tables, strategy, tables.folder is not None
-        self._engine, self._local = open_engine(tables.url), threading.local()
-        self._connections = contextlib.ExitStack()
+    On PostgreSQL each statement commits by itself, unless `uses_transactions` puts it between BEGIN and COMMIT.
+    """
+
+    def __init__(self, tables: Tables, strategy: str, *, uses_transactions: bool = False) -> None:
+        self._tables = tables
+        self._strategy = strategy
+        self._is_sqlite = tables.folder is not None
+        self._uses_transactions = uses_transactions or self._is_sqlite
         self._texts: dict[tuple[str, str, int], str] = {}
         self._begin = probes.as_lock_wait(self._run)
-        self._connect()
+        self._engine = open_engine(tables.url)
+        self._connection = self._engine.raw_connection()
+        self._cursor = self._open_cursor()
 
     def close(self) -> None:
-        self._connections.close()
+        self._connection.close()
         self._engine.dispose()
 
     def claim(self, owner: str, queues: Sequence[str]) -> PlainClaim | None:
@@ -99,9 +104,10 @@ class PlainSql:
             chosen = f"number IN (SELECT number {FIRST} LIMIT {{limit}})"
         else:
             chosen = f"number = ANY (ARRAY({LOCKING[self._strategy]})) AND lease_until IS NULL AND ended_at IS NULL"
-        if not self._is_sqlite:
-            return self._run(f"{CLAIM} RETURNING {CLAIMED}", chosen, limit, owner=owner, **values)
-        with self._transaction():  # In SQLite, a subquery after RETURNING can answer with another row's values.
+        with self._transaction():
+            if not self._is_sqlite:
+                return self._run(f"{CLAIM} RETURNING {CLAIMED}", chosen, limit, owner=owner, **values)
+            # In SQLite, a subquery after RETURNING can answer with another row's values.
             rows = self._run(f"{CLAIM} RETURNING number, fence", chosen, limit, owner=owner, **values)
             message = "SELECT task_id, payload FROM {inbox} WHERE number = :number"
             return [(number, fence, *self._run(message, number=number)[0]) for number, fence in rows]
@@ -120,17 +126,20 @@ class PlainSql:
             if self._is_sqlite:
                 chosen, numbers = "number IN (SELECT value FROM json_each(:number))", json.dumps(numbers)
         end = f"{END} AND fence = :fence"
-        if not self._is_sqlite:
-            both = f"WITH ended AS ({end} RETURNING number, reply_to, ended_at) {REPLY} ended"
-            self._run(both, chosen, number=numbers, **values)
-            return
         with self._transaction():
+            if not self._is_sqlite:
+                both = f"WITH ended AS ({end} RETURNING number, reply_to, ended_at) {REPLY} ended"
+                self._run(both, chosen, number=numbers, **values)
+                return
             self._run(end, chosen, number=numbers, **values)
             self._run(f"{REPLY} {{tasks}} WHERE {{chosen}} AND state = 'done'", chosen, number=numbers, **values)
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
-        self._begin("BEGIN IMMEDIATE")
+        if not self._uses_transactions:
+            yield
+            return
+        self._begin("BEGIN IMMEDIATE" if self._is_sqlite else "BEGIN")
         yield
         self._run("COMMIT")
 
@@ -138,9 +147,8 @@ class PlainSql:
         key = (template, chosen, limit)
         if key not in self._texts:
             self._texts[key] = self._text(*key)
-        cursor = getattr(self._local, "cursor", None) or self._connect()
-        cursor.execute(self._texts[key], values | {"now": time.time()})
-        return cursor.fetchall() if cursor.description else []
+        self._cursor.execute(self._texts[key], values | {"now": time.time()})
+        return self._cursor.fetchall() if self._cursor.description else []
 
     def _text(self, template: str, chosen: str, limit: int) -> str:
         names = {name: self._tables.prefix + name for name in ("inbox", "tasks", "outbox")}
@@ -150,16 +158,13 @@ class PlainSql:
             text = text.replace(f":{name}", f"%({name})s")
         return text
 
-    def _connect(self) -> Any:
-        pooled = self._engine.raw_connection()
-        driver: Any = pooled.driver_connection
-        pooled.detach()
-        self._connections.callback(pooled.close)
+    def _open_cursor(self) -> Any:
+        driver: Any = self._connection.driver_connection
+        self._connection.detach()
         if self._is_sqlite:
             driver.isolation_level = None
             driver.execute("PRAGMA synchronous = FULL")
             driver.execute(f"PRAGMA busy_timeout = {1000 * LEASE_SECONDS}")
         else:
             driver.autocommit = True
-        self._local.cursor = driver.cursor()
-        return self._local.cursor
+        return driver.cursor()

@@ -10,6 +10,7 @@ import tempfile
 import textwrap
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
@@ -17,10 +18,26 @@ from pathlib import Path
 import recovery
 
 from .databases import Database
-from .measure import COLUMNS, Point, cell, medians, percentile_ms
+from .measure import COLUMNS, Point, cell, medians, medians_with_spread, percentile_ms
 
 SYNCS = 50
 GAP = "  "
+
+
+@dataclass(frozen=True)
+class Section:
+    """The rounds of one scenario. A report is named after its last section, and may open with another scenario."""
+
+    name: str
+    description: str
+    points: list[Point]
+    terminal_columns: Sequence[str] = ()
+    """The measured values that a terminal shows, if not all."""
+
+    @property
+    def rows(self) -> list[Point]:
+        """The medians of the rounds."""
+        return (medians_with_spread if "spread_percent" in self.terminal_columns else medians)(self.points)
 
 
 def prepare_folder(folder: Path) -> None:
@@ -33,13 +50,19 @@ def prepare_folder(folder: Path) -> None:
         raise recovery.Misconfigured(reason) from error
 
 
-def save(folder: Path, name: str, description: str, points: list[Point], conditions: str, conclusion: str = "") -> None:
+def save(folder: Path, sections: Sequence[Section], conditions: str, conclusion: str = "") -> None:
     """Write NAME.json, NAME.png and NAME.md."""
-    document = {"scenario": name, "conditions": conditions, "points": points}
-    (folder / f"{name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
-    parts = (f"# {title(name)}", description.strip(), conclusion, table(medians(points)), conditions)
-    page = "\n\n".join(filter(None, parts)) + "\n"
-    (folder / f"{name}.md").write_text(picture(folder, name, medians(points)) + page, encoding="utf-8")
+    *openings, main = sections
+    document: dict[str, object] = {"scenario": main.name, "conditions": conditions, "points": main.points}
+    if openings:
+        document["other_scenarios"] = {section.name: section.points for section in openings}
+    (folder / f"{main.name}.json").write_text(json.dumps(document, indent=1) + "\n", encoding="utf-8")
+    parts = [f"# {title(main.name)}", conclusion if openings else ""]
+    for section in sections:
+        parts += [section.description.strip(), "" if openings else conclusion, table(section.rows)]
+    page = "\n\n".join(filter(None, [*parts, conditions])) + "\n"
+    rows = [row for section in sections for row in section.rows]
+    (folder / f"{main.name}.md").write_text(picture(folder, main.name, rows) + page, encoding="utf-8")
 
 
 def picture(folder: Path, name: str, points: list[Point]) -> str:
@@ -67,18 +90,21 @@ def table(points: Sequence[Point]) -> str:
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
-def text(name: str, description: str, points: Sequence[Point], conditions: str, conclusion: str = "") -> str:
+def text(sections: Sequence[Section], conditions: str, conclusion: str = "") -> str:
     """The report for a terminal of 80 columns."""
-    parts = [title(name), *(_wrapped(paragraph) for paragraph in description.split("\n\n"))]
-    for database in dict.fromkeys(point["database"] for point in points):
-        parts += [f"{database}:", *_narrow_tables([point for point in points if point["database"] == database])]
+    parts = [title(sections[-1].name)]
+    for section in sections:
+        parts += map(_wrapped, section.description.split("\n\n"))
+        rows = [_with_figures(row, section.terminal_columns) for row in section.rows]
+        for database in dict.fromkeys(row["database"] for row in rows):
+            parts += [f"{database}:", *_narrow_tables([row for row in rows if row["database"] == database])]
     return "\n\n".join([*parts, *map(_wrapped, filter(None, [conditions, *conclusion.split("\n\n")]))]) + "\n"
 
 
-def with_figures(points: Sequence[Point], names: Sequence[str]) -> list[Point]:
-    """The points with only these measured values, in this order."""
-    keys = ({name: value for name, value in point.items() if not isinstance(value, float)} for point in points)
-    return [own | {name: point[name] for name in names} for own, point in zip(keys, points, strict=True)]
+def _with_figures(point: Point, names: Sequence[str]) -> Point:
+    """The point with only these measured values, in this order. Without names it keeps all."""
+    keys = {name: value for name, value in point.items() if not isinstance(value, float)}
+    return keys | {name: point[name] for name in names or point if name in point}
 
 
 def _wrapped(paragraph: str) -> str:

@@ -1,16 +1,20 @@
-"""What a PostgreSQL server says about a measurement: lock waits, dead rows, its log and its CPU time."""
+"""What a PostgreSQL server says about a measurement: lock waits, round trips, dead rows, its log and its CPU time."""
 
 from __future__ import annotations
 
 import contextlib
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
 
 import sqlalchemy as sa
 
-from .databases import Tables
+from recovery import Misconfigured
+
+from .databases import Database, Tables
+from .measure import percentile_ms
 
 SAMPLE_SECONDS = 0.02
 EXIT_SECONDS_MAX = 2.0
@@ -25,6 +29,22 @@ PROCESSES = sa.text(
     "SELECT pg_read_file('/proc/' || pid || '/stat', 0, 4096, true) FROM (SELECT pid FROM pg_stat_activity"
     " UNION SELECT split_part(pg_read_file('postmaster.pid'), E'\\n', 1)::int) AS server"
 )
+FREE_CONNECTIONS = sa.text(
+    "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int"
+    " - sum(numbackends)::int FROM pg_stat_database"
+)
+OWN_CONNECTIONS = 6
+"""What the benchmark itself needs beside its workers."""
+
+R = TypeVar("R")
+
+
+def require_connections(database: Database, count: int, advice: str) -> None:
+    """Raise Misconfigured unless the server has room for so many connections of workers."""
+    with Tables(database.url).connect() as connection:
+        free = connection.execute(FREE_CONNECTIONS).scalar_one()
+    if free < count + OWN_CONNECTIONS:
+        raise Misconfigured(f"This needs {count + OWN_CONNECTIONS} connections, but {free} are free. {advice}")
 
 
 @contextlib.contextmanager
@@ -34,22 +54,48 @@ def lock_waits(tables: Tables) -> Iterator[dict[str, float]]:
     if tables.folder:
         yield figures
         return
+    with _sampling(tables, lambda connection: connection.execute(SESSIONS, {"name": tables.prefix}).one()) as samples:
+        yield figures
+    figures["lock_wait_percent"] = 100 * sum(row.waiting for row in samples) / max(1, sum(row.busy for row in samples))
+
+
+@contextlib.contextmanager
+def round_trip_time(url: str | None) -> Iterator[dict[str, float]]:
+    """After the block, the dictionary has the median time that `SELECT 1` took meanwhile. Without a URL it is empty."""
+    figures: dict[str, float] = {}
+    if url is None:
+        yield figures
+        return
+    # Under a name of its own, this session does not count as a worker's.
+    with _sampling(Tables(Tables(url, "bench_probe").workers_url), _time_round_trip) as seconds:
+        yield figures
+    figures["round_trip_ms"] = percentile_ms(seconds, 50)
+
+
+def _time_round_trip(connection: sa.Connection) -> float:
+    cursor = connection.connection.cursor()
+    started = time.perf_counter()
+    cursor.execute("SELECT 1")
+    return time.perf_counter() - started
+
+
+@contextlib.contextmanager
+def _sampling(tables: Tables, read: Callable[[sa.Connection], R]) -> Iterator[list[R]]:
+    """Read again and again during the block, and at least once."""
+    samples: list[R] = []
     has_ended = threading.Event()
 
-    def sample() -> list[sa.Row]:
-        samples = []
-        while not has_ended.wait(SAMPLE_SECONDS):
-            samples.append(connection.execute(SESSIONS, {"name": tables.prefix}).one())
-        return samples
+    def sample() -> None:
+        while not has_ended.wait(SAMPLE_SECONDS) or not samples:
+            samples.append(read(connection))
 
     with tables.connect(autocommit=True) as connection, ThreadPoolExecutor(1) as pool:
         sampling = pool.submit(sample)
         try:
-            yield figures
+            yield samples
         finally:
             has_ended.set()
-        samples = sampling.result()
-    figures["lock_wait_percent"] = 100 * sum(row.waiting for row in samples) / max(1, sum(row.busy for row in samples))
+        sampling.result()
 
 
 def dead_rows(tables: Tables) -> dict[str, float]:

@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from multiprocessing import forkserver
 from statistics import fmean
@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from recovery import Busy, Fenced, Queue
 from recovery.cli.commands.evaluation.children import child_environment
 
-from . import probes, server
+from . import handlers, probes, server
 from .databases import Tables, store, unique_name
 from .measure import cpu_use, percentile_ms
 from .plain_sql import PlainSql
@@ -49,6 +49,7 @@ class Step:
     tries: int = 1
     """This claim, and those before it that came back empty."""
     lock_seconds: float = 0.0
+    process_id: int = field(default_factory=os.getpid)
 
 
 @dataclass(frozen=True)
@@ -64,6 +65,8 @@ class Plan:
     strategy: str | None = None
     times_claims: bool = False
     """Whether `recovery work` records its exchanges."""
+    uses_transactions: bool = False
+    """Whether plain SQL sends BEGIN and COMMIT on PostgreSQL too."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +77,8 @@ class Loops:
     plan: Plan
     queue: Queue
     pool: ProcessPoolExecutor
+    tasks_by_process: Counter[int] = field(default_factory=Counter)
+    """Of all runs so far."""
 
     def run(self, count: int) -> dict[str, float]:
         """Let the workers empty a queue of so many new tasks, and return the figures."""
@@ -85,7 +90,9 @@ class Loops:
             by_worker = self.steps()
         steps = [step for own in by_worker for step in own]
         check(self.queue, task_ids, [task_id for step in steps for task_id in step.task_ids], before)
-        figures, tries = summary(by_worker), fmean(step.tries for step in steps)
+        self.tasks_by_process.update(step.process_id for step in steps for _ in step.task_ids)
+        figures = summary(by_worker)
+        tries = fmean(step.tries for step in steps)
         if self.plan.strategy:
             figures["tries_per_claim"] = tries
         return figures | {"empty_claims_percent": 100 - 100 / tries} | write_lock_wait(self.tables, steps) | cpu
@@ -140,9 +147,11 @@ def _remember(*shared: Any) -> None:
 
 
 @cache
-def _opened(tables: Tables, strategy: str | None) -> Queue | PlainSql:
-    """It stays open until the process ends."""
-    return tables.queue() if strategy is None else PlainSql(tables, strategy)
+def _opened(tables: Tables, plan: Plan) -> Sequence[Queue | PlainSql]:
+    """What each thread claims from. It stays open until the process ends."""
+    if plan.strategy is None:
+        return [tables.queue()] * plan.threads
+    return [PlainSql(tables, plan.strategy, uses_transactions=plan.uses_transactions) for _ in range(plan.threads)]
 
 
 def _call(function: Callable[..., list[R]]) -> list[R]:
@@ -156,16 +165,20 @@ def _call(function: Callable[..., list[R]]) -> list[R]:
 
 
 def _work(number: int, barrier: Barrier, tables: Tables, plan: Plan) -> list[list[Step]]:
-    queue = _opened(tables, plan.strategy)
+    handler_seconds = handlers.WAIT_SECONDS if plan.handler == "wait" else 0.0
+    own, *others = (
+        drain(queue, f"worker-{number}-{thread}", plan.batch, plan.queues, handler_seconds)
+        for thread, queue in enumerate(_opened(tables, plan))
+    )
     barrier.wait(START_SECONDS_MAX)
-    owners = (f"worker-{number}-{thread}" for thread in range(plan.threads))
-    own, *others = (drain(queue, owner, plan.batch, plan.queues) for owner in owners)
     with ThreadPoolExecutor(plan.threads) as pool:
         futures = [pool.submit(lambda steps: list(steps), steps) for steps in others]
         return [list(own), *(future.result() for future in futures)]
 
 
-def drain(queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str] = Plan.queues) -> Iterator[Step]:
+def drain(
+    queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str] = Plan.queues, handler_seconds: float = 0.0
+) -> Iterator[Step]:
     """Claim and finish until nothing is left. One empty answer can mean that other workers hold locks just now."""
     empty_answers = 0
     while empty_answers < EMPTY_ANSWERS_MAX:
@@ -176,6 +189,8 @@ def drain(queue: Queue | PlainSql, owner: str, batch: int, queues: Sequence[str]
             empty_answers += 1
             continue
         tries, empty_answers = empty_answers + getattr(claims[0], "tries", 1), 0
+        if handler_seconds:
+            time.sleep(handler_seconds)
         _patiently(_finish, queue, claims, batch)
         task_ids = tuple(claim.task_id for claim in claims)
         yield Step(started, claimed, time.monotonic(), task_ids, tries, probes.lock_seconds() - waited)

@@ -3,11 +3,12 @@
 `queues`: the workers name 30 queues, and one has work; the baseline names one. `delayed`: `--rows` tasks (by default
 100,000) of a higher priority are delayed until tomorrow; the baseline has none. `snapshot`: a report has kept its
 snapshot while 0.6 times as many tasks passed; the baseline has no report. `outage`: every handler raises `Later`; in
-the baseline all succeed. `network`: a proxy delays each round trip by 2 ms; in the baseline it only passes them on.
+the baseline all succeed. `network`: a proxy holds back each round trip; in the baseline it only passes them on.
 `limited`: the queue has a rate and a cap that are too high to hold a task back; the baseline has no limits.
 
-The ratio is the median of the turns' own ratios, so it need not equal the quotient of the two rates. The other columns
-are those of `contention`.
+The ratio is the median of the turns' own ratios, so it need not equal the quotient of the two rates. The delay is how
+much longer a round trip took than in the baseline, measured during the turns. The other columns are those of
+`contention`.
 """
 
 from __future__ import annotations
@@ -25,13 +26,14 @@ from ...harness.databases import DAY_SECONDS, Database, Tables
 from ...harness.measure import TURNS, Point, Sizes, in_turns, medians, say
 from ...harness.workers import LOOP, WORK, Plan
 from ...torture.proxy import relaying
-from .contention import round_trips, started
+from .competing import round_trips, started, warm_up
 
 QUEUES = (*(f"idle-{number}" for number in range(29)), "default")
 PASSED_SHARE = 0.6
 """Of --rows."""
 OUTAGE_SLOTS = 200
 DELAY_SECONDS = 0.002
+"""What the proxy is asked for. Its timer takes longer, so the report has the delay that was measured."""
 TASKS_DIVISOR = {LOOP: 20, WORK: 2}
 """A turn has this part of --tasks."""
 
@@ -124,22 +126,27 @@ def _compare(sides: tuple[Side, Side], kind: str, plan: Plan, sizes: Sizes) -> l
     tasks = max(sizes.tasks // TASKS_DIVISOR[kind], at_once * min(10, sizes.tasks // 200), 2)
     with ExitStack() as stack:
         both = [stack.enter_context(started(kind, side.tables, side.adapted(plan), side.url)) for side in sides]
-        rates = [workers.run(max(2, tasks // 5))["tasks_per_second"] for workers in both]  # They warm up.
+        for workers in both:
+            warm_up(workers, TURNS * tasks)
         if sizes.seconds is not None:
+            rates = [workers.run(max(2, tasks // 5))["tasks_per_second"] for workers in both]
             tasks = max(at_once, 2, round(min(rates) * sizes.seconds / TURNS))
 
         def turn(index: int) -> dict[str, float]:
-            with server.lock_waits(sides[index].tables) as waits:
+            with server.lock_waits(sides[index].tables) as waits, server.round_trip_time(sides[index].url) as trips:
                 figures = both[index].run(tasks)
-            return figures | waits
+            return trips | figures | waits
 
         turns = list(in_turns(lambda: turn(0), lambda: turn(1)))
     counted = server.dead_rows(shaped.tables)
     if not shaped.tables.folder:
         counted = round_trips(kind, shaped.tables, shaped.adapted(plan)) | counted
-    return [
-        {"ratio": own["tasks_per_second"] / plain["tasks_per_second"], "baseline_per_second": plain["tasks_per_second"]}
-        | own
-        | counted
-        for plain, own in turns
-    ]
+    return [_against_baseline(own, plain) | own | counted for plain, own in turns]
+
+
+def _against_baseline(own: dict[str, float], baseline: dict[str, float]) -> dict[str, float]:
+    rate = baseline["tasks_per_second"]
+    figures = {"ratio": own["tasks_per_second"] / rate, "baseline_per_second": rate}
+    if "round_trip_ms" in own:
+        figures["delay_ms"] = own["round_trip_ms"] - baseline["round_trip_ms"]
+    return figures

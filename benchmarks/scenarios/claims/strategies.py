@@ -13,7 +13,7 @@ from ...harness.databases import Database
 from ...harness.measure import Point, Sizes, say
 from ...harness.plain_sql import strategies_of
 from ...harness.workers import LOOP, Plan
-from .contention import compete
+from .competing import compete
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:

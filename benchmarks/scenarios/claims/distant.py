@@ -1,0 +1,79 @@
+"""Workers compete for the tasks of one queue, in a database that is a few milliseconds away.
+
+The distance and the work are simulated: a proxy holds back each round trip for 5 ms, and each handler waits 20 ms.
+"Round trip" is the time that `SELECT 1` really took through the proxy during the run.
+
+A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another. `recovery work`
+has as many slots, in up to 4 processes. "Spread" is the gap between the fastest and the slowest round.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from ...harness import handlers, server
+from ...harness.databases import Database
+from ...harness.measure import ROUNDS_MIN, Point, Sizes, say
+from ...harness.workers import LOOP, WORK, Plan
+from ...torture.proxy import relaying
+from .competing import started, warm_up
+
+SKIPPING = "plain SKIP LOCKED"
+WAITING = "plain FOR UPDATE"
+REAL = "real recovery work"
+"""The names differ from those in `contention`, so that no program mistakes these rows for those."""
+STRATEGIES = {SKIPPING: "SKIP LOCKED", WAITING: "FOR UPDATE", REAL: None}
+DELAY_SECONDS = 0.005
+PLAIN_ROUND_TRIPS = 6
+"""BEGIN, a statement and COMMIT, for the claim and for the finish."""
+SECONDS = 1.2
+"""About how long a measurement lasts with the usual `--tasks`."""
+PROCESSES_MAX = 4
+CONNECTIONS_PER_PROCESS = 4
+TERMINAL_COLUMNS = ("tasks_per_second", "spread_percent", "lock_wait_percent", "round_trip_ms")
+
+
+def run(database: Database, sizes: Sizes) -> Iterator[Point]:
+    """Measure each number of workers. Without `--rounds`, the largest gets as many rounds as a verdict needs."""
+    if database.is_sqlite:
+        return
+    most = max(sizes.workers)
+    connections = max(most, CONNECTIONS_PER_PROCESS * PROCESSES_MAX)
+    server.require_connections(database, connections, "Ask for fewer with --workers, or use --embedded.")
+    further_rounds = [] if sizes.has_rounds else [most] * (ROUNDS_MIN - 1)
+    for turn, workers in enumerate([*sorted(sizes.workers), *further_rounds], sizes.round):
+        # The order changes, so that a machine that slows down favours no row.
+        names = list(STRATEGIES)[:: -1 if turn % 2 else 1]
+        points = {name: _measure(database, name, workers, sizes) for name in names}
+        yield from (points[name] for name in STRATEGIES)
+
+
+def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point:
+    processes = max(count for count in range(1, PROCESSES_MAX + 1) if workers % count == 0)
+    plan = Plan(processes, 1, payload_bytes=sizes.payload_bytes, handler="wait")
+    if name == REAL:
+        plan = replace(plan, batch=workers // processes, times_claims=True)
+    else:
+        plan = replace(plan, threads=workers // processes, strategy=STRATEGIES[name], uses_transactions=True)
+    with (
+        database.new_tables() as tables,
+        relaying(tables) as relay,
+        started(WORK if name == REAL else LOOP, tables, plan, relay.url) as competitors,
+    ):
+        warm_up(competitors, sizes.tasks)
+        relay.delay_seconds = DELAY_SECONDS
+        with server.lock_waits(tables) as waits, server.round_trip_time(relay.url) as trips:
+            figures = competitors.run(_task_count(name, workers, sizes))
+    say(f"{database.name}, distant, {workers} x {name}: {figures['tasks_per_second']:,.0f} tasks/s")
+    row = {"database": database.name, "worker": name, "workers": workers, "processes": processes, "batch": plan.batch}
+    return row | figures | waits | trips
+
+
+def _task_count(name: str, workers: int, sizes: Sizes) -> int:
+    """Enough tasks to last the measurement at the highest rate that the delays allow plain SQL."""
+    rate = workers / (handlers.WAIT_SECONDS + PLAIN_ROUND_TRIPS * DELAY_SECONDS)
+    if name == WAITING:  # Each claim holds up all others until its COMMIT arrives.
+        rate = min(rate, 1 / DELAY_SECONDS)
+    seconds = sizes.seconds or SECONDS * sizes.tasks / Sizes.tasks
+    return max(2 * workers, round(rate * seconds))
