@@ -13,10 +13,10 @@ import os
 import random
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import sqlalchemy as sa
 
@@ -27,8 +27,10 @@ ANSWERS_PER_CUT = 100
 """How many answers a connection passes on before one is lost, on average. A transaction takes three or four."""
 POLL_SECONDS = 0.1
 
-Hook = Callable[[], Awaitable[bool]]
-"""Runs before a piece of data is passed on. If it returns False, the connection is cut instead."""
+BUFFER_BYTES = 65536
+
+Hook = Callable[[], float | None]
+"""Returns the seconds for which to hold back a piece of data, or None to cut the connection instead."""
 Hooks = Callable[[], tuple[Hook, Hook]]
 """Makes the hooks of a new connection: for requests, and for answers."""
 
@@ -46,18 +48,16 @@ def losing_answers(
     def hooks() -> tuple[Hook, Hook]:
         answers = random.Random(f"{seed}:{next(numbers)}").expovariate(1 / ANSWERS_PER_CUT)
 
-        async def on_request() -> bool:
-            return True
-
-        async def on_answer() -> bool:
+        def on_answer() -> float | None:
             nonlocal answers
             if has_begun():
                 answers -= 1
-            if answers < 0:
-                on_cut()
-            return answers >= 0
+            if answers >= 0:
+                return 0.0
+            on_cut()
+            return None
 
-        return on_request, on_answer
+        return lambda: 0.0, on_answer
 
     with _listening(tables) as (listening, upstream, url):
         process = fork(lambda: asyncio.run(_serve(listening, upstream, hooks, lambda: os.getppid() == parent)))
@@ -79,18 +79,18 @@ class Relay:
     def hooks(self) -> tuple[Hook, Hook]:
         is_answered = True
 
-        async def on_request() -> bool:
+        def on_request() -> float:
             nonlocal is_answered
-            if is_answered:
-                is_answered = False
-                self.round_trips += 1
-                await asyncio.sleep(self.delay_seconds)
-            return True
+            if not is_answered:
+                return 0.0
+            is_answered = False
+            self.round_trips += 1
+            return self.delay_seconds
 
-        async def on_answer() -> bool:
+        def on_answer() -> float:
             nonlocal is_answered
             is_answered = True
-            return True
+            return 0.0
 
         return on_request, on_answer
 
@@ -125,37 +125,94 @@ def _listening(tables: Tables) -> Iterator[tuple[socket.socket, tuple[str, int],
         yield listening, upstream, url.render_as_string(hide_password=False)
 
 
+class _End(asyncio.BufferedProtocol):
+    """One of the two sockets of a connection, which passes on what it reads to the other.
+
+    Streams would need more CPU time, and take it from the workers that are measured.
+    """
+
+    transport: asyncio.Transport
+    other: _End
+
+    def __init__(self, hook: Hook) -> None:
+        self._hook = hook
+        self._buffer = memoryview(bytearray(BUFFER_BYTES))
+        self._held = bytearray()
+        self.lost = asyncio.Event()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        delay_seconds = self._hook()
+        if delay_seconds is None:
+            self.transport.close()
+            return
+        is_holding = bool(self._held)
+        self._held += self._buffer[:nbytes]
+        if is_holding:
+            return
+        if delay_seconds:
+            asyncio.get_running_loop().call_later(delay_seconds, self._pass_on)
+        else:
+            self._pass_on()
+
+    def _pass_on(self) -> None:
+        if not self.other.transport.is_closing():
+            self.other.transport.write(bytes(self._held))
+        self._held.clear()
+
+    def pause_writing(self) -> None:
+        self.other.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self.other.transport.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.lost.set()
+        if self._held:
+            self._pass_on()
+        self.other.lost.set()
+
+
 async def _serve(
     listening: socket.socket, upstream: tuple[str, int], hooks: Hooks, is_wanted: Callable[[], bool]
 ) -> None:
     """Pass on every connection to `upstream`, as long as the proxy is wanted."""
+    connections: set[asyncio.Task[None]] = set()
 
-    async def connected(client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        on_request, on_answer = hooks()
-        with contextlib.closing(to_client), contextlib.suppress(OSError, asyncio.CancelledError):
-            server, to_server = await _connect(*upstream)
-            copies = [
-                asyncio.create_task(_copy(client, to_server, on_request)),
-                asyncio.create_task(_copy(server, to_client, on_answer)),
-            ]
-            with contextlib.closing(to_server):
-                await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
-                for copy in copies:
-                    copy.cancel()
-                await asyncio.gather(*copies, return_exceptions=True)
+    def accept() -> None:
+        with contextlib.suppress(BlockingIOError, ConnectionError):
+            connection = asyncio.create_task(_join(listening.accept()[0], upstream, hooks))
+            connections.add(connection)
+            connection.add_done_callback(connections.discard)
 
-    with contextlib.closing(await asyncio.start_server(connected, sock=listening)):
-        while is_wanted():
-            await asyncio.sleep(POLL_SECONDS)
+    listening.setblocking(False)
+    asyncio.get_running_loop().add_reader(listening, accept)
+    while is_wanted():
+        await asyncio.sleep(POLL_SECONDS)
+    asyncio.get_running_loop().remove_reader(listening)
 
 
-async def _connect(host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    if host.startswith("/"):
-        return await asyncio.open_unix_connection(f"{host}/.s.PGSQL.{port}")
-    return await asyncio.open_connection(host, port)
-
-
-async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, hook: Hook) -> None:
-    while (data := await source.read(65536)) and await hook():
-        target.write(data)
-        await target.drain()
+async def _join(accepted: socket.socket, upstream: tuple[str, int], hooks: Hooks) -> None:
+    """Connect a client to the server, until either closes its end."""
+    loop = asyncio.get_running_loop()
+    host, port = upstream
+    client, server = map(_End, hooks())
+    client.other = server
+    server.other = client
+    with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
+        stack.enter_context(accepted)
+        # The server's end comes first, because only the client speaks without being asked.
+        if host.startswith("/"):
+            await loop.create_unix_connection(lambda: server, f"{host}/.s.PGSQL.{port}")
+        else:
+            await loop.create_connection(lambda: server, host, port)
+        stack.pop_all()  # From here on, the client's transport closes its socket.
+        with contextlib.closing(server.transport):
+            await loop.connect_accepted_socket(lambda: client, accepted)
+            with contextlib.closing(client.transport):
+                await client.lost.wait()
