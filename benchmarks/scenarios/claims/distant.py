@@ -1,7 +1,7 @@
 """Workers compete for the tasks of one queue, in a database that is a few milliseconds away.
 
 The distance and the work are simulated: a proxy holds back each round trip for 5 ms, and each handler waits 20 ms.
-"Round trip" is the time that `SELECT 1` really took through the proxy during the run.
+"Round trip" is the time that `SELECT 1` really took through the proxy during the run. It grows if the machine is busy.
 
 A plain worker is a thread that claims one task in a transaction, waits, and finishes it in another. `recovery work`
 has as many slots, in up to 4 processes. "Spread" is the gap between the fastest and the slowest round.

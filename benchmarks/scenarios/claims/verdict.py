@@ -7,17 +7,19 @@ from statistics import median
 
 from ...harness.measure import ROUNDS_MIN, Point, spread
 from ...harness.workers import WORK
-from .distant import REAL, SKIPPING, WAITING
+from .distant import REAL, SKIPPING, STRATEGIES, WAITING
 
-NOTHING_LOST = "No task was lost or claimed twice."
+NOTHING_LOST = "No task was lost or claimed twice"
+BUSY_FACTOR = 2
+"""If one row's round trips take so many times as long as another's, they have waited for the processor."""
 
 
 def conclusion(points: Sequence[Point]) -> str:
     """Judge the rounds of the first distant database, or else those of SQLite."""
-    distant = [point for point in points if point["worker"] in (SKIPPING, WAITING, REAL)]
+    distant = [point for point in points if point["worker"] in STRATEGIES]
     judge = _judge_distant if distant else _judge_sqlite
     judged = distant or points
-    return f"{judge([point for point in judged if point['database'] == judged[0]['database']])} {NOTHING_LOST}"
+    return judge([point for point in judged if point["database"] == judged[0]["database"]])
 
 
 def _judge_distant(points: Sequence[Point]) -> str:
@@ -25,11 +27,16 @@ def _judge_distant(points: Sequence[Point]) -> str:
     crowded = [point for point in points if point["workers"] == most]
     skipping = _rates(crowded, worker=SKIPPING)
     distance_ms = median(point["round_trip_ms"] for point in crowded)
+    trips_ms = [median(point["round_trip_ms"] for point in crowded if point["worker"] == name) for name in STRATEGIES]
+    doubt = ""
+    if max(trips_ms) > BUSY_FACTOR * min(trips_ms):
+        doubt = f", but this machine was too busy for a fair comparison: round trips took up to {max(trips_ms):.0f} ms"
     return (
         f"With {_counted(most, 'worker')} and {points[0]['database']} {distance_ms:.1f} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
         f"With {_counted(most, 'slot')}, `recovery work` "
-        f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}."
+        f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}. "
+        f"{NOTHING_LOST}{doubt}."
     )
 
 
@@ -45,7 +52,8 @@ def _judge_sqlite(points: Sequence[Point]) -> str:
     waiting_percent = median(point["lock_wait_percent"] for point in real if point["workers"] == most)
     return (
         f"With {_counted(most, 'worker')} on SQLite, `recovery work` {speed}. "
-        f"SQLite has one write lock, and waiting for it took {waiting_percent:.0f}% of the time in transactions."
+        f"SQLite has one write lock, and waiting for it took {waiting_percent:.0f}% of the time in transactions. "
+        f"{NOTHING_LOST}."
     )
 
 
