@@ -26,6 +26,7 @@ NAMES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
 LOOPBACK = "127.0.0.1"
 WITHOUT_DOCKER = "Use --embedded instead, which starts PostgreSQL without Docker."
 STORE_AT_ONCE = 1000
+FLEET_CONNECTIONS = 500
 START_SECONDS = 60.0
 DAY_SECONDS = 24 * 3600
 LEASE_SECONDS = 3600
@@ -155,6 +156,16 @@ class Database:
             raise Misconfigured(f"{parent} is no folder in which you may write. Name a file elsewhere with --url.")
         with tempfile.TemporaryDirectory(prefix="recovery-bench-", dir=parent) as folder:
             yield url.set(database=f"{folder}/bench.db").render_as_string()
+
+
+def prepare_for_fleet(database: Database) -> None:
+    """Restart a server of ours with room for a fleet's connections and, if it has that, with `pg_stat_statements`."""
+    with Tables(database.url).connect(autocommit=True) as connection:
+        connection.exec_driver_sql(f"ALTER SYSTEM SET max_connections = {FLEET_CONNECTIONS}")
+        if connection.exec_driver_sql("SELECT 1 FROM pg_available_extensions WHERE name = 'pg_stat_statements'").all():
+            connection.exec_driver_sql("ALTER SYSTEM SET shared_preload_libraries = 'pg_stat_statements'")
+    assert database.crash is not None
+    database.crash()
 
 
 def _drop(tables: Tables) -> None:

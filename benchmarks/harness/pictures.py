@@ -91,6 +91,28 @@ BARS = {
     "calls": ("requests_per_second", "{queue}", "{database}: requests with three calls per second"),
     "footprint": ("command_mb", "--slots {slots}", "{database}: memory of recovery work, MB"),
 }
+FIGURES = {
+    "example": (
+        "{database}",
+        {
+            "tasks_per_second": "Tasks per second",
+            "round_trips_per_task": "Round trips of a task",
+            "round_trips_per_send": "Round trips of a send",
+            "connections": "Connections of the worker",
+        },
+    ),
+    "fleet": (
+        "{database}, workers: {workers}, queues: {queues}",
+        {
+            "claims_per_task": "Claims per task",
+            "total_cpu_ms_per_task": "CPU per task, ms",
+            "connections_per_process": "Connections per process",
+            "wait_median_ms": "Wait (median), ms",
+            "burst_ms": "Start of a burst, ms",
+        },
+    ),
+}
+"""The heading of each row of panels, and the title of each figure's panel."""
 
 
 def draw(name: str, points: list[Point], file: Path) -> None:
@@ -109,6 +131,8 @@ def draw(name: str, points: list[Point], file: Path) -> None:
             _over_time(figure, points)
         elif name == "cost" and not all(BARS[name][0] in point for point in points):
             _bars(figure, points, "wal_bytes", "{use}", "{database}: bytes of WAL for each task")
+        elif name in FIGURES:
+            _figures(figure, points, *FIGURES[name])
         elif name in BARS:
             _bars(figure, points, *BARS[name])
         else:
@@ -301,6 +325,27 @@ def _bars(figure: Figure, points: list[Point], column: str, label: str, title: s
         axes.xaxis.set_visible(False)
         axes.spines.bottom.set_visible(False)
         axes.set_title(heading, fontsize=10, loc="left")
+
+
+def _figures(figure: Figure, points: list[Point], heading: str, titles: dict[str, str]) -> None:
+    """A row for each heading, in it a panel for each figure that was measured, and in that a bar for each queue."""
+    rows = _grouped(points, heading)
+    columns = [column for column in titles if any(column in point for point in points)]
+    heights = [0.7 + 0.3 * len(own) for own in rows.values()]
+    figure.set_size_inches(11, sum(heights))
+    parts = figure.subfigures(len(rows), squeeze=False, height_ratios=heights)[:, 0]
+    for part, (title, own) in zip(parts, rows.items(), strict=True):
+        part.suptitle(title, x=0.005, ha="left", fontweight="bold")
+        for axes, column in zip(part.subplots(1, len(columns), squeeze=False, sharey=True)[0], columns, strict=True):
+            colours = [OURS if _is_ours(point) else OTHERS for point in own]
+            bars = axes.barh([point["queue"] for point in own], [point.get(column, 0) for point in own], color=colours)
+            axes.bar_label(bars, [cell(point.get(column)) for point in own], padding=3)
+            axes.set_title(titles[column], fontsize=10, fontweight="normal", loc="left")
+            axes.set_xlim(0, 1.35 * max(point.get(column, 0) for point in points) or 1)
+            axes.xaxis.set_visible(False)
+            axes.spines.bottom.set_visible(False)
+            axes.set_visible(any(column in point for point in own))
+        axes.invert_yaxis()
 
 
 def _is_ours(point: Point) -> bool:

@@ -33,6 +33,10 @@ FREE_CONNECTIONS = sa.text(
     "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int"
     " - sum(numbackends)::int FROM pg_stat_database"
 )
+STATEMENTS = sa.text(
+    "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements JOIN pg_database ON dbid = pg_database.oid"
+    " WHERE datname = current_database() AND toplevel AND strpos(query, :text) > 0 AND strpos(query, 'pg_stat_') = 0"
+)
 OWN_CONNECTIONS = 6
 """What the benchmark itself needs beside its workers."""
 
@@ -115,6 +119,21 @@ def vacuum(tables: Tables) -> None:
         schema = tables.schema
         with tables.connect(autocommit=True) as connection:
             connection.exec_driver_sql(f"VACUUM ANALYZE {schema.inbox.name}, {schema.tasks.name}, {schema.outbox.name}")
+
+
+def start_counting(connection: sa.Connection) -> bool:
+    """Prepare a database of ours for `statement_count`. Return False if the server or the role does not allow it."""
+    try:
+        connection.exec_driver_sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
+        statement_count(connection)
+    except sa.exc.DBAPIError:
+        return False
+    return True
+
+
+def statement_count(connection: sa.Connection, text: str = "") -> float:
+    """How many statements that contain a text have run in this database, without those that read statistics."""
+    return float(connection.execute(STATEMENTS, {"text": text}).scalar_one())
 
 
 def wal_bytes(connection: sa.Connection) -> float:

@@ -3,6 +3,9 @@
 An adapter is a module beside this one with a function for each action. `enqueue`, `process` and `requests` return
 seconds, the others yield results. If its handlers wait, `process` returns a pair: the seconds, and how many handlers
 ran at once. The URL is in the environment, because other users can read a process's arguments.
+
+The benchmark reads its meters at each result. An empty result only begins a period, and `COUNTED` in the next one says
+how many tasks that period had.
 """
 
 import asyncio
@@ -16,19 +19,23 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 TASKS_WRONG = 3
 """The exit code if not every task is done."""
+COUNTED = "counted"
 SECONDS_MAX = 600
+WORKERS_CONNECTIONS = (
+    "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'worker'"
+)
 WARM_UP_TASKS = 3
 MARKS = Path("marks")
 LOG = Path("worker.log")
 CONNECTIONS = 8
-"""In the pool of each queue on PostgreSQL. None was quicker with 1, 2, 4 or 32."""
+"""In the pool of each queue on PostgreSQL. With several tasks at once, none was quicker with 1, 2, 4 or 32."""
 CALLS = 3
 """Of each request."""
 BATCH = 100
@@ -144,9 +151,8 @@ class Worker:
 
     def __init__(self, *arguments: str, **variables: str) -> None:
         with LOG.open("w") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, *arguments], env=os.environ | variables, stdout=log, stderr=log
-            )
+            environment = os.environ | {"PGAPPNAME": "worker"} | variables
+            self.process = subprocess.Popen([sys.executable, *arguments], env=environment, stdout=log, stderr=log)
 
     def __enter__(self) -> Self:
         return self
@@ -160,6 +166,26 @@ class Worker:
         wait_until(lambda: self.process.poll() is not None or condition(), every_seconds)
         if self.process.returncode is not None:
             sys.exit(f"The worker has ended.\n{LOG.read_text()[-2000:]}")
+
+    def of_each_process(self, read: Callable[[Any], Any]) -> list[Any]:
+        """Read something of this process and of each one that it has started, as psutil knows them."""
+        import psutil
+
+        parent = psutil.Process(self.process.pid)
+        values = []
+        for member in (parent, *parent.children(recursive=True)):
+            with suppress(psutil.NoSuchProcess):  # The purge comes and goes.
+                values.append(read(member))
+        return values
+
+    def cpu_seconds(self) -> float:
+        """The CPU time of all those processes so far."""
+        return float(sum(self.of_each_process(lambda member: sum(member.cpu_times()[:4]))))
+
+
+def serving(adapter: str, action: str, **options: object) -> Worker:
+    """A worker that runs an action of an adapter."""
+    return Worker("-m", "driver", adapter, action, json.dumps(options))
 
 
 def latencies(worker: Worker, send: Callable[[], object], tasks: int) -> list[dict[str, float]]:
@@ -189,7 +215,7 @@ def main(adapter: str, action: str, options_json: str = "{}") -> None:
         results = [{"tasks": options["tasks"], "tasks_processed_per_second": options["tasks"] / seconds, **counted}]
     elif action == "requests":
         results = [{"requests": options["tasks"], "requests_per_second": options["tasks"] / results}]
-    for result in results:
+    for result in results or ():
         print(json.dumps(result), flush=True)
         sys.stdin.readline()
 

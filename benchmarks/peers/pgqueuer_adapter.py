@@ -1,16 +1,52 @@
 """pgqueuer: fetches jobs in batches, over asyncpg. It runs on uvloop, as under its own command."""
 
 import asyncio
+import json
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
+from urllib.parse import parse_qsl, urlencode
 
 import asyncpg
 import uvloop
-from driver import CONNECTIONS, Progress, Worker, counter, in_coroutines, latencies, mark
+from driver import CONNECTIONS, WORKERS_CONNECTIONS, Progress, counter, in_coroutines, latencies, mark, serving
 from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver, AsyncpgPoolDriver
 from pgqueuer.queries import Queries
 from pgqueuer.types import QueueExecutionMode
+from workloads import (
+    CONFIRM_ORDER,
+    CREATE_ORDERS,
+    FILL_ORDERS,
+    INSERT_ORDER,
+    UNCONFIRMED_ORDERS,
+    backlog_size,
+    count_task,
+    in_processes,
+    mark_start,
+    measure_backlog,
+    measure_fleet,
+    measure_requests,
+)
+
+
+def connect(url, name="sender"):
+    """One connection. asyncpg does not know `hostaddr`, which leads to the benchmark's proxy."""
+    address, _, query = url.partition("?")
+    options = dict(parse_qsl(query))
+    if "hostaddr" in options:
+        options["host"] = options.pop("hostaddr")
+    return asyncpg.connect(f"{address}?{urlencode(options)}", server_settings={"application_name": name})
+
+
+@contextmanager
+def sender(url):
+    """A function that runs a coroutine to its end, a connection, and its queries. The tables are installed."""
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        run = runner.get_loop().run_until_complete
+        connection = run(connect(url))
+        queries = Queries(AsyncpgDriver(connection))
+        run(queries.install())
+        yield run, connection, queries
 
 
 @asynccontextmanager
@@ -19,7 +55,7 @@ async def opened(url, pooled):
     if pooled:
         driver = AsyncpgPoolDriver(link := await asyncpg.create_pool(url, min_size=CONNECTIONS, max_size=CONNECTIONS))
     else:
-        driver = AsyncpgDriver(link := await asyncpg.connect(url))
+        driver = AsyncpgDriver(link := await connect(url))
     await Queries(driver).install()
     yield driver
     await link.close()
@@ -36,11 +72,11 @@ def enqueue(url, tasks, callers):
     return uvloop.run(run())
 
 
-def process(url, tasks, batch, limit, handler_ms):
+def process(url, tasks, batch, limit, handler_ms, pooled):
     progress = Progress(tasks, handler_ms)
 
     async def run():
-        async with opened(url, pooled=True) as driver:
+        async with opened(url, pooled) as driver:
             payloads = [b'{"number":%d}' % number for number in range(tasks)]
             await Queries(driver).enqueue(["task"] * tasks, payloads, [0] * tasks)
             queuer = PgQueuer(driver)
@@ -60,19 +96,15 @@ def process(url, tasks, batch, limit, handler_ms):
 
 
 def latency(url, tasks):
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        run = runner.get_loop().run_until_complete
-        queries = Queries(AsyncpgDriver(run(asyncpg.connect(url))))
-        run(queries.install())
-        with Worker("-m", "driver", __name__, "serve") as worker:
-            return latencies(worker, lambda: run(queries.enqueue("task", b"%f" % time.monotonic())), tasks)
+    with sender(url) as (run, _, queries), serving(__name__, "serve") as worker:
+        return latencies(worker, lambda: run(queries.enqueue("task", b"%f" % time.monotonic())), tasks)
 
 
 def serve(url):
     """The worker of `latency`, with the default settings."""
 
     async def run():
-        queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(url)))
+        queuer = PgQueuer(AsyncpgDriver(await connect(url, "worker")))
 
         @queuer.entrypoint("task")
         async def task(job):
@@ -81,3 +113,71 @@ def serve(url):
         await queuer.qm.run()
 
     uvloop.run(run())
+
+
+def backlog(url, tasks, **options):
+    count = backlog_size(tasks)
+    with sender(url) as (run, connection, queries):
+        run(connection.execute(CREATE_ORDERS))
+        run(connection.execute(FILL_ORDERS.format(count=count)))
+        run(queries.enqueue(["confirm"] * count, [b"%d" % order_id for order_id in range(count)], [0] * count))
+        with serving(__name__, "serve_backlog", tasks=tasks) as worker:
+            yield from measure_backlog(url, worker, counter(url, UNCONFIRMED_ORDERS), tasks=tasks, **options)
+
+
+def serve_backlog(url, tasks):
+    """The handler's UPDATE commits by itself, on the worker's one connection."""
+
+    async def run():
+        driver = AsyncpgDriver(await connect(url, "worker"))
+        queuer = PgQueuer(driver)
+
+        @queuer.entrypoint("confirm")
+        async def confirm(job):
+            await driver.execute(CONFIRM_ORDER.format(id="$1"), int(job.payload))
+            count_task(tasks)
+
+        await queuer.qm.run(batch_size=1)
+
+    uvloop.run(run())
+
+
+def web_requests(url, tasks):
+    async def request(order_id, sends):
+        async with connection.transaction():
+            await connection.execute(INSERT_ORDER.format(id="$1"), order_id)
+            if sends:
+                await queries.enqueue("confirm", b"%d" % order_id)
+
+    with sender(url) as (run, connection, queries):
+        run(connection.execute(CREATE_ORDERS))
+        yield from measure_requests(lambda order_id, sends: run(request(order_id, sends)), tasks)
+
+
+def fleet(url, processes, queues, **sizes):
+    def send(calls):
+        payloads = [json.dumps(call).encode() for call in calls]
+        run(queries.enqueue(["queue-0"] * len(calls), payloads, [0] * len(calls)))
+
+    with (
+        sender(url) as (run, _, queries),
+        serving(__name__, "serve_fleet", processes=processes, queues=queues) as worker,
+    ):
+        yield from measure_fleet(url, worker, counter(url, WORKERS_CONNECTIONS), send, processes=processes, **sizes)
+
+
+def serve_fleet(url, processes, queues):
+    """Workers with the default settings. An entrypoint stands for a queue."""
+
+    async def hold(job):
+        call = json.loads(job.payload)
+        mark_start(call["sent_at"])
+        await asyncio.sleep(call["hold_seconds"])
+
+    async def run():
+        queuer = PgQueuer(AsyncpgDriver(await connect(url, "worker")))
+        for number in range(queues):
+            queuer.entrypoint(f"queue-{number}")(hold)
+        await queuer.qm.run()
+
+    in_processes(processes, lambda: uvloop.run(run()))

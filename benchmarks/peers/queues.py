@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,9 +20,9 @@ from recovery import Misconfigured
 
 from ..harness import conda
 from ..harness.databases import Database
-from ..harness.measure import Point, Release, Sizes, cell, say
+from ..harness.measure import Point, Release, Sizes, cell, say, with_column
 from ..harness.workers import TasksWrong
-from .driver import TASKS_WRONG
+from .driver import COUNTED, TASKS_WRONG
 
 FOLDER = Path(__file__).parent
 
@@ -49,7 +49,14 @@ class Peer:
 
 RECOVERY = Peer("recovery_adapter")
 EARLIER = Peer("recovery_adapter", is_earlier=True)
-PGQUEUER = Peer("pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.9"))
+PGQUEUER = Peer(
+    "pgqueuer_adapter", "postgresql", ("pgqueuer==1.6.0", "asyncpg==0.32.0", "psycopg[binary]==3.3.9", "psutil==7.2.2")
+)
+PROCRASTINATE = Peer(
+    "procrastinate_adapter",
+    "postgresql",
+    ("procrastinate==3.10.0", "sqlalchemy==2.1.9", "psycopg[binary]==3.3.9", "psutil==7.2.2"),
+)
 OBAN = Peer("oban_adapter", "postgresql", ("oban==0.7.0", "psycopg[binary]==3.3.9"), (3, 12))
 BULLMQ = Peer("bullmq_adapter.cjs", "postgresql", ("bullmq@6.9.0", "pg@8.23.1"))
 DBOS = Peer("dbos_adapter", "", ("dbos==3.9.0", "psycopg[binary]==3.3.9"))
@@ -76,14 +83,33 @@ class Row:
         return is_chosen and not is_missing and database.url.startswith(self.peer.backend)
 
 
-def measure(rows: Iterable[Row], action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
+@dataclass(frozen=True)
+class Meter:
+    """Counts from outside what a driver does. The driver connects to `url`, and `read` returns running totals."""
+
+    url: str
+    read: Callable[[], Mapping[str, float]] = dict
+
+
+Metering = Callable[[Row, str], contextlib.AbstractContextManager[Meter]]
+"""Makes the meter for a row and the URL of its database."""
+
+
+def unmetered(_: Row, url: str) -> contextlib.AbstractContextManager[Meter]:
+    """A meter that counts nothing."""
+    return contextlib.nullcontext(Meter(url))
+
+
+def measure(
+    rows: Iterable[Row], action: str, database: Database, sizes: Sizes, metering: Metering = unmetered
+) -> Iterator[Point]:
     """Run one action for each wanted row. Another queue that fails is left out, unless `--only` has asked for it."""
     for row in rows:
         if not row.is_wanted(database, sizes):
             continue
         label = row.label.format(earlier=sizes.earlier and sizes.earlier.name)
         try:
-            for values in _drive(row, action, database, sizes):
+            for values in _drive(row, action, database, sizes, metering):
                 listed = ", ".join(f"{name.replace('_', ' ')} {cell(value)}" for name, value in values.items())
                 say(f"{database.name}, {label}: {listed}")
                 yield {"database": database.name, "queue": label, **row.facts, **values}
@@ -97,23 +123,29 @@ def measure(rows: Iterable[Row], action: str, database: Database, sizes: Sizes) 
 
 
 def compare(rows: Sequence[Row], action: str, rate: str, database: Database, sizes: Sizes) -> list[Point]:
-    """Measure rows, of which the first is ours. Each other gets a `ratio`: our `rate` divided by its own.
+    """Measure rows, of which the first is ours. Each other gets a `ratio`: our `rate` divided by its own."""
+    return with_ratios(in_order(rows, sizes, lambda row: measure([row], action, database, sizes)), rate)
 
-    The order changes from round to round, so that a machine that slows down favours no queue.
-    """
+
+def in_order(rows: Sequence[Row], sizes: Sizes, measure_row: Callable[[Row], Iterable[Point]]) -> list[list[Point]]:
+    """The points of each row. They run in another order in each round, so that a slower minute favours no queue."""
     order = -1 if sizes.round % 2 else 1
-    ours, *others = [list(measure([row], action, database, sizes)) for row in rows[::order]][::order]
+    return [list(measure_row(row)) for row in rows[::order]][::order]
+
+
+def with_ratios(points_by_row: Sequence[list[Point]], figure: str, name: str = "ratio") -> list[Point]:
+    """The first row is ours. Give each other one a ratio: our figure divided by its own."""
+    ours, *others = points_by_row
     theirs = [point for points in others for point in points]
-    return [*ours, *(_with_ratio(point, rate, ours[0][rate]) if ours else point for point in theirs)]
+    if not ours:
+        return theirs
+    return ours + [
+        with_column(point, name, ours[0][figure] / point[figure], after=figure) if point.get(figure) else point
+        for point in theirs
+    ]
 
 
-def _with_ratio(point: Point, rate: str, our_rate: float) -> Point:
-    """The ratio is the column after the rate."""
-    up_to_rate = list(point)[: list(point).index(rate) + 1]
-    return {name: point[name] for name in up_to_rate} | {"ratio": our_rate / point[rate]} | point
-
-
-def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[Point]:
+def _drive(row: Row, action: str, database: Database, sizes: Sizes, metering: Metering) -> Iterator[Point]:
     """The results of one run of the driver. It measures the next one only when that is asked for."""
     paths = [FOLDER]
     if not row.peer.packages:
@@ -129,15 +161,21 @@ def _drive(row: Row, action: str, database: Database, sizes: Sizes) -> Iterator[
         variables = {"PYTHONPATH": os.pathsep.join(map(str, paths))}
     with (
         database.new_database() as url,  # The names of the peers' tables are fixed.
+        metering(row, url) as meter,
         tempfile.TemporaryDirectory() as folder,
         tempfile.TemporaryFile("w+") as errors,
     ):
-        environment = os.environ | {"RECOVERY_URL": url, **variables}
+        environment = os.environ | {"RECOVERY_URL": meter.url, "BENCH_URL": meter.url, **variables}
         pipe = subprocess.PIPE
         with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, stderr=errors) as driver:
             assert driver.stdin is not None
+            totals = meter.read()
             for line in driver.stdout or ():
-                yield json.loads(line)
+                before = totals
+                totals = meter.read()
+                if result := json.loads(line):
+                    count = result.pop(COUNTED, 1)
+                    yield {f"{name}_per_task": (totals[name] - before[name]) / count for name in totals} | result
                 with contextlib.suppress(BrokenPipeError):
                     os.write(driver.stdin.fileno(), b"\n")
         if driver.returncode:

@@ -4,16 +4,35 @@ import statistics
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import sqlalchemy as sa
-from driver import BATCH, CALLS, MARKS, SECONDS_MAX, TASKS_WRONG, Worker, in_threads, latencies, marks
+from driver import (
+    BATCH,
+    CALLS,
+    MARKS,
+    SECONDS_MAX,
+    TASKS_WRONG,
+    WORKERS_CONNECTIONS,
+    Worker,
+    in_threads,
+    latencies,
+    marks,
+)
+from workloads import (
+    CREATE_ORDERS,
+    FILL_ORDERS,
+    INSERT_ORDER,
+    UNCONFIRMED_ORDERS,
+    backlog_size,
+    measure_backlog,
+    measure_fleet,
+    measure_requests,
+)
 
 from recovery import AuthContext, Envelope, Queue, migrate, open_engine
 
 SENDER = "benchmark"
 IDLE_SECONDS = 5.0
-CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'worker'"
 SUSPEND = (
     "UPDATE tasks SET state = 'suspended' WHERE number <= :count",
     "UPDATE tasks SET caller = number - :count WHERE queue = 'nobody'",
@@ -46,7 +65,7 @@ def work(handler, slots=1, tasks=0, handler_ms=0):
     """`recovery work` with its default settings. It prints its line for each task to a file."""
     options = ["--handler", f"handlers:{handler}", *(["--slots", str(slots)] if slots > 1 else [])]
     options += ["--as", SENDER] if handler == "request" else []
-    variables = {"BENCH_TASKS": str(tasks), "BENCH_HANDLER_MS": str(handler_ms), "PGAPPNAME": "worker"}
+    variables = {"BENCH_TASKS": str(tasks), "BENCH_HANDLER_MS": str(handler_ms)}
     return Worker("-m", "recovery", "work", *options, **variables)
 
 
@@ -160,6 +179,51 @@ def latency(url, tasks):
         return latencies(worker, lambda: queue.send("default", {"sent_at": time.monotonic()}), tasks)
 
 
+def backlog(url, tasks, **options):
+    from apps import confirm, engine
+
+    def count_unconfirmed():
+        with engine.connect() as connection:
+            return connection.exec_driver_sql(UNCONFIRMED_ORDERS).scalar()
+
+    count = backlog_size(tasks)
+    with opened(url) as queue:
+        with engine.begin() as connection:
+            connection.exec_driver_sql(CREATE_ORDERS)
+            connection.exec_driver_sql(FILL_ORDERS.format(count=count))
+        queue.send_all([confirm.message(order_id) for order_id in range(count)])
+        with Worker("-m", "recovery", "work", "--app", "apps:shop", BENCH_TASKS=str(tasks)) as worker:
+            yield from measure_backlog(url, worker, count_unconfirmed, tasks=tasks, **options)
+        check_done(queue, count)
+
+
+def web_requests(url, tasks):
+    from apps import Session, confirm, engine
+
+    def request(order_id, sends):
+        with Session.begin() as session:
+            session.execute(sa.text(INSERT_ORDER.format(id=":id")), {"id": order_id})
+            if sends:
+                confirm.on(session).send(order_id=order_id)
+
+    migrate(url)
+    with engine.begin() as connection:
+        connection.exec_driver_sql(CREATE_ORDERS)
+    return measure_requests(request, tasks)
+
+
+def fleet(url, processes, queues, **sizes):
+    from apps import hold_in_queue
+
+    def send(calls):
+        messages = [hold_in_queue[0].message(**call) for call in calls]
+        return queue.send_all(messages) if len(messages) > 1 else queue.send(messages[0])
+
+    command = ("-m", "recovery", "work", "--app", "apps:fleet", "--concurrency", str(processes))
+    with opened(url) as queue, Worker(*command, BENCH_QUEUES=str(queues)) as worker:
+        yield from measure_fleet(url, worker, lambda: len(queue.workers()), send, processes=processes, **sizes)
+
+
 def footprint(url, tasks, slots):
     samples, engine = [], open_engine(url)
 
@@ -173,9 +237,9 @@ def footprint(url, tasks, slots):
             worker.wait_until(marks)
             worker.wait_until(sample_until_done, every_seconds=0.1)
             time.sleep(1)
-            before = cpu_seconds(worker)
+            before = worker.cpu_seconds()
             time.sleep(IDLE_SECONDS)
-            idle_percent = 100 * (cpu_seconds(worker) - before) / IDLE_SECONDS
+            idle_percent = 100 * (worker.cpu_seconds() - before) / IDLE_SECONDS
         check_done(queue, 3 * slots)
     peaks = {name: max(sample[name] for sample in samples) for name in samples[0]}
     yield {"slots": slots, "handlers_at_once": max(marks()), **peaks, "idle_cpu_percent": idle_percent}
@@ -191,33 +255,18 @@ def memory(url, tasks, slots):
         check_done(queue, tasks)
 
 
-def of_each_process(worker, read):
-    """Read something of the command and of each process that it has started."""
-    import psutil
-
-    command, values = psutil.Process(worker.process.pid), []
-    for member in (command, *command.children(recursive=True)):
-        with suppress(psutil.NoSuchProcess):  # The purge comes and goes.
-            values.append(read(member))
-    return values
-
-
 def megabytes(worker):
     # The handlers' process is the oldest child.
-    by_age = sorted(of_each_process(worker, lambda member: (member.create_time(), member.memory_full_info())))
+    by_age = sorted(worker.of_each_process(lambda member: (member.create_time(), member.memory_full_info())))
     supervisor, handlers, *others = (usage for _, usage in by_age)
     private = sum(usage.uss for usage in (supervisor, *others))
     return {"worker_mb": handlers.rss / 1e6, "command_mb": (handlers.rss + private) / 1e6}
 
 
-def cpu_seconds(worker):
-    return sum(of_each_process(worker, lambda member: sum(member.cpu_times()[:4])))
-
-
 def count_connections(engine, worker):
     if engine.dialect.name == "sqlite":  # Each connection opens the write-ahead log once.
         return sum(
-            of_each_process(worker, lambda member: sum(file.path.endswith("-wal") for file in member.open_files()))
+            worker.of_each_process(lambda member: sum(file.path.endswith("-wal") for file in member.open_files()))
         )
     with engine.connect() as connection:
-        return connection.scalar(sa.text(CONNECTIONS))
+        return connection.scalar(sa.text(WORKERS_CONNECTIONS))

@@ -8,7 +8,9 @@ row is the speed of `recovery work` divided by that queue's, so above 1 recovery
 rounds' own ratios, and need not equal the quotient of the two rates.
 
 With "no limit", pgqueuer goes on fetching batches however many jobs are running. "Limit of 10" is its
-`max_concurrent_tasks=10`, which allows batches of 5 at most. Where handlers wait, they count how many run at once.
+`max_concurrent_tasks=10`, which allows batches of 5 at most. With "no pool" it has one connection, which is quicker
+for batches of 1. Where handlers wait, they count how many run at once.
+
 Unsynced, which is its default, litequeue may lose acknowledged tasks in a power cut. `docs/database/benchmarks.md` says
 what else each queue leaves to its user.
 """
@@ -34,7 +36,8 @@ def _recovery(key: str, slots: int, scale: float, handler: str = "coroutine") ->
 
 def _pgqueuer(batch: int, scale: float, limit: int | None = None) -> Row:
     label = f"pgqueuer, batches of {batch}, " + (f"limit of {limit}" if limit else "no limit")
-    return Row("pgqueuer", label, queues.PGQUEUER, scale, {"batch": batch, "limit": limit})
+    options = {"batch": batch, "limit": limit, "pooled": batch > 1}
+    return Row("pgqueuer", label if batch > 1 else f"{label}, no pool", queues.PGQUEUER, scale, options)
 
 
 def _bullmq(concurrency: int, scale: float) -> Row:

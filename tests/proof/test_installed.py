@@ -15,7 +15,7 @@ from tests.proof.environments import ROOT, new_environment, run
 from tests.proof.test_docs import BLOCK
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2)
+CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2, "--workers", 1, "--rounds", 1)
 WORKERS_ROW = re.compile(r"^recovery work +2 +10 ", re.MULTILINE)
 
 
