@@ -125,7 +125,6 @@ def confirm(session):
 """
 
 
-@pytest.mark.slow
 @only_postgresql
 def test_9_23_a_process_with_one_slot_keeps_three_connections(command, database_url):
     (command.folder / "shop.py").write_text(SHOP)
