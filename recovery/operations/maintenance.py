@@ -214,13 +214,16 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
     )
 
 
-def end_overdue_holders(transactions: Transactions, settings: Settings) -> None:
-    """End the overdue tasks that claims have passed over, by waiting in line with the senders of their keys."""
+def expire_late_holders(transactions: Transactions, settings: Settings) -> None:
+    """End the late tasks that claims have passed over, by waiting in line with the senders of their keys.
+
+    An expired lease is left to claims, because its worker may be about to resume the task after an outage.
+    """
     units = Units(transactions, settings)
 
     def end(task_id: str, unit: Unit) -> None:
         ClaimRepository(unit).update_if_overdue(task_id)
 
     with suppress(Busy, StatementFailed):  # One long transaction may have locked them all. Claims also try them.
-        for task_id in units.read(lambda unit: KeyRepository(unit).overdue_holders(OVERDUE_MAX), by_index=True):
+        for task_id in units.read(lambda unit: KeyRepository(unit).late_holders(OVERDUE_MAX), by_index=True):
             units.write(partial(end, task_id), repeatable=True, row_lock_seconds=IN_LINE_MS / 1000)

@@ -194,6 +194,23 @@ def test_12_7_the_end_of_a_task_waits_in_line_for_the_keys_of_then(queue, open_q
 
 
 @only_postgresql
+def test_12_7_an_ending_that_waits_in_line_leaves_its_other_keys_free(queue, open_queue, engine):
+    queue.receive(envelope("holder", key="k", queue="index"), AUTH)
+    send(queue, "parent", key="customer")
+    worker = Worker(open_queue(principal="shop"), lambda payload: Finish(1, then=[Message("index", {}, key="k")]))
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as batch:
+            queue.on(batch).receive(envelope("next", key="k", queue="index"), AUTH)
+            draining = pool.submit(worker.run, drain=True)
+            wait_for_waiter(batch)
+            with engine.begin() as request:
+                request.exec_driver_sql("SET LOCAL lock_timeout = '1s'")
+                task_id = send(queue.on(request), "order", key="customer", delay=60)
+        draining.result(PATIENCE_SECONDS)
+    assert queue.task(task_id).state == "pending"
+
+
+@only_postgresql
 def test_12_7_each_locked_ending_gets_its_turn_in_line(queue, other, engine, monkeypatch):
     """The worker waits for the key that it has found locked first, and then for the other one."""
     monkeypatch.setattr("recovery.repositories.keys.IN_LINE_MS", 500)
@@ -219,7 +236,7 @@ def test_12_7_an_open_send_does_not_keep_a_lost_task_from_its_next_attempt(queue
 
 
 @only_postgresql
-def test_12_7_the_sweep_waits_in_line_to_end_an_overdue_holder(queue, other, engine, clock):
+def test_12_7_the_sweep_waits_in_line_to_end_a_late_holder(queue, other, engine, clock):
     send(queue, "expires", deadline=1001)
     clock.advance(1)
     with ThreadPoolExecutor(1) as pool:
@@ -229,3 +246,12 @@ def test_12_7_the_sweep_waits_in_line_to_end_an_overdue_holder(queue, other, eng
             wait_for_waiter(connection)
         sweeping.result(PATIENCE_SECONDS)
     assert states(queue) == ["expired", "pending"]
+
+
+def test_4_4_the_sweep_leaves_a_holder_with_an_expired_lease_to_its_worker(queue, other, clock):
+    send(queue, max_attempts=1)
+    claim = queue.claim("w")
+    clock.advance(queue.settings.lease_seconds)
+    other.runtime.sweep()
+    queue.finish(queue.resume(claim), 1)
+    assert states(queue) == ["done"]
