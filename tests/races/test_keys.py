@@ -205,9 +205,9 @@ def test_12_7_an_ending_that_waits_in_line_leaves_its_other_keys_free(queue, ope
             wait_for_waiter(batch)
             with engine.begin() as request:
                 request.exec_driver_sql("SET LOCAL lock_timeout = '1s'")
-                task_id = send(queue.on(request), "order", key="customer", delay=60)
+                task_id = send(queue.on(request), "order", key="customer")
         draining.result(PATIENCE_SECONDS)
-    assert queue.task(task_id).state == "pending"
+    assert queue.task(task_id).state == "done"
 
 
 @only_postgresql
