@@ -296,6 +296,8 @@ class App:
                     f"The queue {task.queue!r} already has a function {taken[0]!r}. Give one of them another name=."
                 )
             times = None if cron is None else _checked_cron(task, cron, zone, missed, overlap)
+            if callable(session):
+                self.database.function_factories[session] = None
             shared.routes |= dict.fromkeys(names, Route(shared.queues, function, function=task, cron=times, **options))
             return task
 

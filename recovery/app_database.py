@@ -67,8 +67,6 @@ class AppDatabase:
 
     _named_engine: sa.Engine | None = None
     """Keeps the engine whose URL is also the App's, because the queue for that URL lasts as long as the App."""
-    _has_other_engine = False
-    """Whether the sessions are known to have an engine with another URL."""
     served: Queue | None = None
     """In a process of `recovery work`: the worker's queue, which has the App's settings unless flags have won."""
 
@@ -79,6 +77,10 @@ class AppDatabase:
         for name in settings.keys() - Settings.__dataclass_fields__.keys():
             raise Misconfigured(f"App has no option {name}. It takes session, url, and the settings of Queue.open.")
         Settings(**settings)
+        self.function_factories: dict[SessionFactory, None] = {}
+        """The session factories that task functions have in place of the App's."""
+        self._other_factories: set[SessionFactory] = set()
+        """Those that are known to have an engine with another URL."""
         self.url = None if url is None else read_url(url_or_default(url))
         self.settings, self._session = settings, session
         self._by_url: dict[object, Queue] = {}
@@ -219,17 +221,21 @@ class AppDatabase:
         return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return the engine of the App's sessions, if `url` connects like it. Raises Misconfigured."""
-        if self._has_other_engine:
-            return None
-        engine = None
-        with suppress(Exception):  # An App with `url` needs no working factory in order to send.
-            engine = None if (factory := self._session()) is None else engine_of(factory)
-        if engine is not None and not (is_url_of(engine, url) or needs_code_of(engine, url)):
+        """Return an engine of the App or its functions, if `url` connects like it. Raises Misconfigured."""
+        others = {}
+        for factory in (self._session(), *self.function_factories):
+            engine = None
+            if factory is not None and factory not in self._other_factories:
+                with suppress(Exception):  # An App with `url` needs no working factory in order to send.
+                    engine = engine_of(factory)
+            if factory is not None and engine is not None:
+                if is_url_of(engine, url) or needs_code_of(engine, url):
+                    return engine
+                others[factory] = engine
+        for factory, engine in others.items():
             check_tls(url, engine)
-            self._has_other_engine = True
-            return None
-        return engine
+            self._other_factories.add(factory)
+        return None
 
     def _opened(
         self,

@@ -192,12 +192,30 @@ def test_9_22_a_listener_may_pass_its_credentials_to_the_dialect(url, make_app, 
     assert not caplog.text
 
 
-@pytest.mark.parametrize("tenant", [{"options": "-c search_path=ann"}, {"dbname": "ann"}])
+@pytest.mark.parametrize("tenant", [{"options": "-c search_path=ann"}, {"dbname": "ann"}, {"port": 1}])
 def test_9_22_a_listener_does_not_choose_the_tables(url, make_app, queue, caplog, tenant):
     """The connection that the first request opens also serves the other tenants."""
     _, charge = make_app(url, "psycopg", listener=lambda *event: event[3].update(tenant))
     assert queue.task(charge.send().task_id)
     assert "from a do_connect listener" in caplog.text
+
+
+def test_9_22_a_complete_url_works_if_the_listener_needs_a_request(url, make_app, queue):
+    def set_tenant(*_):
+        raise LookupError
+
+    with pytest.raises(Unavailable, match="Give the queue a URL"):
+        make_app(url, "psycopg", listener=set_tenant)[1].send()
+    _, charge = make_app(url, "psycopg", listener=set_tenant, url=url.update_query_dict({"sslmode": "prefer"}))
+    assert queue.task(charge.send().task_id)
+
+
+def test_9_22_the_sessions_of_a_function_count_like_those_of_the_app(url):
+    engine = sa.create_engine(url.set(drivername="postgresql+psycopg"), connect_args={"sslmode": "require"})
+    app = App(url=url, principal="shop")
+    charge = app.task(lambda session: None, name="charge", session=sessionmaker(engine))
+    with pytest.raises(Unavailable, match="TLS"):
+        charge.send()
 
 
 def test_9_22_an_async_queue_asks_the_listener(url):

@@ -54,6 +54,10 @@ UNKNOWN_TLS: Final = (
     "The queue's URL has no sslmode, and does not get the TLS settings that your own code may give to your engine "
     f"(creator=, or a do_connect listener). {REMEDY}"
 )
+LISTENER_FAILED: Final = (
+    "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Call again. The queue "
+    f"calls it in its own threads, outside any request. If it needs a request, avoid it: {REMEDY}"
+)
 OWN_CODE: Final = (
     "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
     f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
@@ -121,17 +125,17 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             variables = copy_context() if context is None else context.copy()
             current = variables.run(_current_arguments, dialect, record, dict(arguments))
         except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
-            raise Unavailable(
-                f"Your engine's do_connect listener or password function raised {type(error).__name__}. Nothing was "
-                f"changed. Call again. The queue calls it in its own threads, outside any request."
-            ) from error
+            if "sslmode" in kept:
+                with suppress(own_dialect.loaded_dbapi.OperationalError):  # The URL may lack the password.
+                    return own_dialect.connect(*positional, **own_arguments)
+            raise Unavailable(LISTENER_FAILED.format(error=type(error).__name__)) from error
         tls = current.get("ssl")
         if isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE and not has_own_tls:
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
         # A listener may choose the tables of the current request's tenant, but this connection serves all requests.
         fixed, _ = _for_libpq(dialect, arguments)
-        for name in ("options", "dbname") if own.url.database else ("options",):
+        for name in _place_arguments(own.url):
             if options.get(name) not in (None, fixed.get(name)):
                 del options[name]
                 dropped.append(f"{name} from a do_connect listener")
@@ -143,6 +147,16 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if "server_settings" in current and "options" in own_arguments and not has_own_url:
             return _connect_with_optional_settings(own_dialect, positional, own_arguments)
         return None
+
+
+def _place_arguments(url: sa.URL) -> list[str]:
+    """Return the arguments that say where the tables are, except those that the URL leaves to a listener."""
+    names = ["options"]
+    if url.host or "host" in url.query:
+        names += ["host", "hostaddr", "port", "service"]
+    if url.database:
+        names.append("dbname")
+    return names
 
 
 def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, arguments: dict[str, Any]) -> Any:
