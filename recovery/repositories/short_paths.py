@@ -110,9 +110,10 @@ class ShortPaths(Repository):
         settings = former_settings or {}
         statement = _finish(self.tables, tuple(settings), by_number=by_number)
         values = {"now": self.host_time(), "ends": _as_lines(ends), **settings}
-        ((places, written, *_),) = self.backend.execute(self.connection, statement, values).rows
-        if not places:
+        ((text, written, *_),) = self.backend.execute(self.connection, statement, values).rows
+        if not text:
             return ()
+        places = [int(place) for place in text.split()]
         check_count(written, 2 * len(places))
         self.unit.announce(topics.OUTBOX)
         return {ends[place - 1].claim.task_id for place in places}
@@ -237,7 +238,8 @@ def _end(
 def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) -> sa.Executable:
     now = _clock()
     ends = _valid_ends(tables, now, by_number=by_number)
-    places = sa.func.array_agg(ends.c.place)
+    # For an array, asyncpg would look up its type, and leave `jit` off in the caller's session.
+    places = sa.func.string_agg(sa.cast(ends.c.place, sa.Text), _text(" "))
     settings = [sa.func.set_config(_text(name), sa.bindparam(name, type_=sa.Text), sa.true()) for name in setting_names]
     return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written"), *settings))
 

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -122,11 +123,20 @@ _unannounced: Final[WeakKeyDictionary[Session, WeakKeyDictionary[sa.Connection, 
 def _announce_committed(session: Session) -> None:
     """The session still has its connections. Those of transactions that were rolled back are closed."""
     by_connection = _unannounced[session]
-    for connection in list(by_connection):
-        if not connection.in_transaction():  # Otherwise, only a savepoint has ended.
-            changed = by_connection.pop(connection)
-            if not (connection.closed or connection.invalidated):
-                backend_of(connection).notify(connection, changed)
+    try:
+        for connection in list(by_connection):
+            if not connection.in_transaction():  # Otherwise, only a savepoint has ended.
+                changed = by_connection.pop(connection)
+                if not (connection.closed or connection.invalidated):
+                    backend_of(connection).notify(connection, changed)
+    except BaseException as interruption:  # noqa: BLE001 - raised here, it would leave the session unusable
+        sa.event.listen(session, "after_transaction_end", partial(_raise_once, [interruption]))
+
+
+def _raise_once(interruptions: list[BaseException], *_: object) -> None:
+    """SQLAlchemy's `once=True` would call a listener again if it has raised."""
+    if interruptions:
+        raise interruptions.pop()
 
 
 def _announce_write(session: Session, table: sa.Table) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 import weakref
 from contextlib import suppress
 from typing import Any, Final
@@ -11,6 +12,9 @@ import sqlalchemy as sa
 from recovery.storage.backends import backend_of
 from recovery.storage.forks import abandon, call_after_fork, has_unnoticed_fork, notice_fork
 
+OVERLAP_SECONDS: Final = 1.0
+OVERLAPS_MAX: Final = 4
+"""After so many overlapping transactions in a row, threads are at work, and keep their connections."""
 _dropped_engines: Final[list[sa.Engine]] = []
 """The SQLite engines of queues that were garbage-collected. Opening the next queue disposes of them."""
 
@@ -58,6 +62,28 @@ class Spare:
     def abandon(self) -> None:
         """In a forked child: leave the parent's connection alone."""
         _abandon_all(self._connections)
+
+
+class Extras:
+    """Closes connections beyond the spare one, unless transactions keep overlapping. Races only cost a connection."""
+
+    def __init__(self) -> None:
+        self._overlaps = 0
+        self._overlap_at = 0.0
+
+    def close_unless_needed(self, connection: sa.Connection) -> None:
+        """Decide about a connection whose transaction has ended while another one was kept."""
+        self._overlaps += 1
+        self._overlap_at = time.monotonic()
+        if self._overlaps <= OVERLAPS_MAX:
+            connection.invalidate()
+
+    def close_unused(self, engine: sa.Engine) -> None:
+        """Close the connections in the pool, if transactions have stopped overlapping."""
+        if self._overlaps and time.monotonic() > self._overlap_at + OVERLAP_SECONDS:
+            if self._overlaps > OVERLAPS_MAX:
+                engine.pool.dispose()
+            self._overlaps = 0
 
 
 def _disconnect(connections: list[sa.Connection]) -> None:

@@ -38,12 +38,12 @@ def count_notices(database_url, monkeypatch):
         yield count
 
 
-def in_session(url, driver, scenario):
+def in_session(url, driver, scenario, **arguments):
     """Call `scenario` with a session whose engine has only one connection."""
     url = sa.make_url(url).set(drivername=f"postgresql+{driver}")
 
     async def main():
-        engine = create_async_engine(url, pool_size=1, max_overflow=0)
+        engine = create_async_engine(url, pool_size=1, max_overflow=0, connect_args=arguments)
         async with AsyncSession(engine) as session:
             await session.run_sync(scenario)
         await engine.dispose()
@@ -51,7 +51,7 @@ def in_session(url, driver, scenario):
     if "async" in driver:
         asyncio.run(main())
         return
-    engine = sa.create_engine(url, pool_size=1, max_overflow=0)
+    engine = sa.create_engine(url, pool_size=1, max_overflow=0, connect_args=arguments)
     with Session(engine) as session:
         scenario(session)
     engine.dispose()
@@ -106,3 +106,32 @@ def test_9_12_a_session_on_a_connection_notifies_with_that_connection(queue, eng
         queue.on(Session(connection)).send("mail", {})
         assert count_notices() == 0
     assert count_notices() == 1
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg_async"])
+def test_9_12_an_engine_that_prepares_every_statement(queue, database_url, count_notices, driver):
+    def scenario(session):
+        queue.on(session).send("mail", {})
+        session.commit()
+
+    in_session(database_url, driver, scenario, prepare_threshold=0)
+    assert count_notices() == 1
+
+
+@each_driver
+def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_url, monkeypatch, driver):
+    def interrupt(*_):
+        raise asyncio.CancelledError
+
+    def scenario(session):
+        queue.on(session).send("mail", {})
+        with monkeypatch.context() as patch:
+            patch.setattr("recovery.storage.backends.postgresql.notices._run_in_autocommit", interrupt)
+            with pytest.raises(asyncio.CancelledError):
+                session.commit()
+        session.rollback()
+        queue.on(session).send("mail", {})
+        session.commit()
+
+    in_session(database_url, driver, scenario)
+    assert queue.count_tasks() == 2

@@ -119,9 +119,14 @@ app = recovery.App(session=sessionmaker(sa.create_engine(os.environ["SHOP_URL"])
 
 @app.task(session=True)
 def confirm(session):
-    '''Needs a second connection of the queue for a moment, as a chore does during an exchange.'''
+    '''Needs a second connection of the queue again and again, as threads do.'''
     runtime = app.get_queue().runtime
-    runtime.read(lambda _: runtime.read(lambda _: None))
+    backends = {runtime.read(lambda _: runtime.read(backend_of)) for _ in range(30)}
+    assert len(backends) < 15, "it has connected for each call"
+
+
+def backend_of(connection):
+    return connection.exec_driver_sql("SELECT pg_backend_pid()").scalar()
 """
 
 
