@@ -13,6 +13,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from recovery import App, AsyncQueue, Misconfigured, Queue, Unavailable
+from recovery.storage.log import warn_once
 from tests.plugins.databases import only_postgresql
 from tests.proof.test_docs import run
 
@@ -189,13 +190,24 @@ def test_9_22_a_listener_may_pass_its_credentials_to_the_dialect(url, make_app, 
 
     _, charge = make_app(url.set(username="nobody"), driver, listener=listener)
     assert not charge.send().duplicate
-    assert not caplog.text
+    assert "your own code" not in caplog.text
 
 
 @pytest.mark.parametrize("tenant", [{"options": "-c search_path=ann"}, {"dbname": "ann"}, {"port": 1}])
 def test_9_22_a_listener_does_not_choose_the_tables(url, make_app, queue, caplog, tenant):
     """The connection that the first request opens also serves the other tenants."""
+    warn_once.cache_clear()
     _, charge = make_app(url, "psycopg", listener=lambda *event: event[3].update(tenant))
+    assert queue.task(charge.send().task_id)
+    assert "from a do_connect listener" in caplog.text
+
+
+def test_9_22_the_search_path_of_the_last_request_is_not_taken_for_the_engines(url, make_app, queue, caplog):
+    def choose_tenant(_dialect, _record, _positional, arguments):
+        arguments["server_settings"]["search_path"] = "ann"
+
+    warn_once.cache_clear()
+    _, charge = make_app(url, "asyncpg", {"server_settings": {"search_path": "ann"}}, listener=choose_tenant)
     assert queue.task(charge.send().task_id)
     assert "from a do_connect listener" in caplog.text
 

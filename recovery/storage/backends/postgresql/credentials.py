@@ -40,7 +40,8 @@ REMEDY: Final = (
     'App(url="postgresql://user@host/name?sslmode=verify-full&sslrootcert=/path/ca.pem").'
 )
 UNREADABLE_CONTEXT: Final = (
-    f"Your engine verifies the server with an SSLContext, which the queue's own connections cannot use. {REMEDY}"
+    "Your engine verifies the server with an SSLContext, which the queue's own connections cannot use. They need an "
+    f"sslmode and an sslrootcert. {REMEDY}"
 )
 ASYNC_PASSWORD: Final = (
     "The queue's own connections are made outside your event loop, so they cannot await your engine's password "
@@ -58,6 +59,10 @@ LISTENER_FAILED: Final = (
     "Your engine's do_connect listener or password function raised {error}. Nothing was changed. Call again. The queue "
     f"calls it in its own threads, outside any request. If it needs a request, avoid it: {REMEDY}"
 )
+OTHER_USER: Final = (
+    "Your engine's do_connect listener changes the URL's user. The queue's own connections serve all requests, so if "
+    "that user depends on the request, give the App a URL with a user of its own. Otherwise, leave it out of the URL."
+)
 OWN_CODE: Final = (
     "Your engine's connections are made by your own code (creator=, pool=, or a do_connect listener that connects or "
     f"awaits). The queue's own connections do not get the TLS settings or credentials that this code adds. {REMEDY}"
@@ -70,10 +75,18 @@ def url_with_arguments(engine: sa.Engine) -> sa.URL:
     arguments = sqlalchemy_internals.connect_arguments(engine)
     if arguments is None and not (url.database or url.query):
         raise Misconfigured("Your engine makes its connections with creator=, so name its database with url=.")
-    in_url, _ = _for_libpq(engine.dialect, engine.dialect.create_connect_args(url)[1])
+    in_url = _options_in_url(engine)
     options, _ = _for_libpq(engine.dialect, arguments or {})
     added = {name: value for name, value in options.items() if in_url.get(name) != value}
+    if sqlalchemy_internals.connect_listeners(engine.dialect):  # The arguments may be as the last request left them.
+        added = {name: value for name, value in added.items() if name not in _place_arguments(url)}
+    if "," in added.get("host", "") and "," not in added.get("port", ","):
+        added["port"] = ",".join([added["port"]] * len(added["host"].split(",")))
     return url.difference_update_query(["ssl"] if "sslmode" in added else []).update_query_dict(added)
+
+
+def _options_in_url(engine: sa.Engine) -> dict[str, str]:
+    return _for_libpq(engine.dialect, engine.dialect.create_connect_args(engine.url)[1])[0]
 
 
 def needs_code(engine: sa.Engine) -> bool:
@@ -112,6 +125,8 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
     arguments = sqlalchemy_internals.connect_arguments(engine)
     kept = {"options", *own.url.query} if has_own_url else set()
     has_own_tls = "sslmode" in kept or "PGSSLROOTCERT" in os.environ
+    engine_url = engine.url
+    in_url = _options_in_url(engine)
     dialect_of = weakref.ref(engine.dialect)
 
     @sa.event.listens_for(own, "do_connect")
@@ -123,7 +138,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             return None
         try:
             variables = copy_context() if context is None else context.copy()
-            current = variables.run(_current_arguments, dialect, record, dict(arguments))
+            current = variables.run(_current_arguments, dialect, record, _marked_copy(arguments))
         except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
             if "sslmode" in kept:
                 with suppress(own_dialect.loaded_dbapi.OperationalError):  # The URL may lack the password.
@@ -133,12 +148,8 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if isinstance(tls, ssl.SSLContext) and tls.verify_mode != ssl.CERT_NONE and not has_own_tls:
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
-        # A listener may choose the tables of the current request's tenant, but this connection serves all requests.
-        fixed, _ = _for_libpq(dialect, arguments)
-        for name in _place_arguments(own.url):
-            if options.get(name) not in (None, fixed.get(name)):
-                del options[name]
-                dropped.append(f"{name} from a do_connect listener")
+        if sqlalchemy_internals.connect_listeners(dialect):
+            dropped += _remove_places(options, engine_url, in_url, keeps_options=_has_engines_options(current))
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
         for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
@@ -147,6 +158,42 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         if "server_settings" in current and "options" in own_arguments and not has_own_url:
             return _connect_with_optional_settings(own_dialect, positional, own_arguments)
         return None
+
+
+class _Unchanged(str):
+    """An argument that no listener has assigned. Its value cannot tell: the last request may have left it there."""
+
+    __slots__ = ()
+
+
+def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return arguments that listeners may change, in which the options and server settings are `_Unchanged`."""
+    copied = dict(arguments)
+    if isinstance(options := copied.get("options"), str):
+        copied["options"] = _Unchanged(options)
+    if (settings := copied.get("server_settings")) is not None:
+        copied["server_settings"] = {name: _Unchanged(value) for name, value in settings.items()}
+    return copied
+
+
+def _has_engines_options(arguments: Mapping[str, Any]) -> bool:
+    settings = arguments.get("server_settings") or {}
+    values = (arguments.get("options"), settings.get("role"), settings.get("search_path"))
+    return any(values) and all(value is None or isinstance(value, _Unchanged) for value in values)
+
+
+def _remove_places(
+    options: dict[str, str], url: sa.URL, in_url: Mapping[str, str], *, keeps_options: bool
+) -> list[str]:
+    """A listener may choose the tables of the current request's tenant, but our connection serves all requests."""
+    names = [name for name in _place_arguments(url) if options.get(name) not in (None, in_url.get(name))]
+    if keeps_options and "options" in names:
+        names.remove("options")
+    for name in names:
+        del options[name]
+    if url.username and options.get("user", url.username) != url.username:
+        warn_once(OTHER_USER)
+    return [f"{name} from a do_connect listener" for name in names]
 
 
 def _place_arguments(url: sa.URL) -> list[str]:
