@@ -16,9 +16,10 @@ from typer.core import TyperGroup
 from typer.main import get_group
 
 from recovery import RecoveryError, __version__
-from recovery.cli.command import DatabaseCommand, OptionsCommand, SchemaCommand
-from recovery.cli.options import in_schema
+from recovery.cli.command import DatabaseCommand, OptionsCommand, TeamCommand, WorkCommand
+from recovery.cli.options import APP_VARIABLE, with_variables
 from recovery.cli.output.terminal import print_error
+from recovery.storage.settings import SCHEMA_VARIABLE
 
 GROUPS: Final = {
     "Send and work": {
@@ -98,9 +99,9 @@ def load_command(name: str) -> Any:
     if isinstance(function, typer.Typer):
         parent.add_typer(function, name=name)
     elif isinstance(function, type):
-        parent.command(name, cls=OptionsCommand)(function)
+        parent.command(name, cls=WorkCommand if name == "work" else OptionsCommand)(function)
     else:
-        kind = SchemaCommand if name == "up" else DatabaseCommand  # Its clients must not learn where the database is.
+        kind = TeamCommand if name == "up" else DatabaseCommand
         usage = "[TEAM.toml] [OPTIONS]" if name == "up" else "[OPTIONS]"
         parent.command(name, cls=kind, options_metavar=usage, context_settings=CONTEXT_SETTINGS.get(name))(function)
     return get_group(parent).commands[name]
@@ -129,7 +130,7 @@ class CommandGroups(TyperGroup):
         if args[:1] == ["tasks"]:  # Its name in Python. By its spelling, `ask` would be suggested.
             ctx.fail("No such command 'tasks'. Did you mean 'list'?")
         if args and args[0] in OWN_TABLES:
-            ctx.with_resource(in_schema(""))
+            ctx.with_resource(with_variables({SCHEMA_VARIABLE: "", APP_VARIABLE: ""}))
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:

@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
 
@@ -28,7 +29,8 @@ from recovery.storage.settings import HIDDEN, SCHEMA_VARIABLE, default_url, is_s
 from recovery.storage.urls import read_url, without_secrets
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
-DEFAULT: Final = "  [default: RECOVERY_URL, else recovery.db in your data folder]"
+DEFAULT: Final = "  [default: RECOVERY_URL, else the database of --app, else recovery.db in your data folder]"
+APP_VARIABLE: Final = "RECOVERY_APP"
 FILE: Final = Path("recovery.db")
 """The default database of release 905cba8."""
 
@@ -36,9 +38,19 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database of a command without --url. Say so if the current folder has another one."""
     url = url_or_default(None)
-    if not os.environ.get("RECOVERY_URL", "").strip():
+    if not is_url_in_environment():
         note_local_file()
     return url
+
+
+def is_url_in_environment() -> bool:
+    """Whether RECOVERY_URL names a database."""
+    return bool(os.environ.get("RECOVERY_URL", "").strip())
+
+
+def app_in_environment() -> str | None:
+    """Return RECOVERY_APP, unless a worker has started this program: it must not find the worker's database."""
+    return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
 
 def note_local_file() -> None:
@@ -65,7 +77,8 @@ def _is_ours() -> bool:
         return False
 
 
-def _url(text: str, callback: Callable[[str], str], default: Callable[[], str] = default_url_with_hint) -> Any:
+def _url(text: str, callback: Callable[[str], str]) -> Any:
+    default = partial(url_or_default, None)
     return typer.Option(
         "--url", metavar="URL", default_factory=default, show_default=False, help=text, callback=callback
     )
@@ -85,15 +98,6 @@ def database_only(url: str) -> str:
 
 Url = Annotated[str, _url(f"{DATABASE}.{DEFAULT}", database_only)]
 UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.{DEFAULT}", _database_or_service)]
-WorkerUrl = Annotated[
-    str,
-    _url(
-        f"{DATABASE}, or the service, https://HOST.  [default: RECOVERY_URL, else the database of --app, else "
-        "recovery.db in your data folder]",
-        _database_or_service,
-        lambda: url_or_default(None),
-    ),
-]
 TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="The prefix of the table names.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, for the record.")]

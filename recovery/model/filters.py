@@ -50,6 +50,9 @@ class TaskFilter:
     )
     queue: str | None = criterion(TEXT_KEY, "Queue", "--queue NAME", "Only tasks in this queue.")
     function: str | None = criterion(TEXT_KEY, "Function", "--function NAME", "Only tasks of this task function.")
+    argument: str | None = criterion(
+        TITLE, "Argument", "--argument VALUE", "Only tasks with an argument of this value, such as 77 or order=77."
+    )
     error: str | None = criterion(
         TITLE, "Error", "--error TEXT", "Only tasks with this text in their error. Case-insensitive."
     )

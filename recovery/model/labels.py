@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from recovery.model.encoding.display import printable, quoted_text
 from recovery.model.fields import shortened
 from recovery.model.messages import EVENT_PREFIX, FUNCTION_KEY, Claim, Task
+from recovery.model.secrets import masked
 from recovery.model.suggestions import in_quotes
 
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
@@ -45,7 +46,7 @@ def label(task: Task | Claim) -> str:
         return task.message_id
     if (text := asked_text(task.payload)) is not None:
         return text
-    data = json.dumps(task.payload, ensure_ascii=False) if task.payload else ""
+    data = json.dumps(masked(task.payload), ensure_ascii=False) if task.payload else ""
     if call := CALL_ID.fullmatch(task.message_id):
         step = f"step {call['step']}" if call["step"] else "named step"
         return shortened(f"{task.queue}: {step}, item {int(call['item']) + 1} {data}")
@@ -64,7 +65,7 @@ def call_of(task: Task) -> str | None:
     """Return the function of a task with its arguments, shortened. Only lists and a task's own view have these."""
     if task.function is None:
         return None
-    named = ((name, value) for name, value in task.payload.items() if name != FUNCTION_KEY)
+    named = ((name, value) for name, value in masked(task.payload).items() if name != FUNCTION_KEY)
     arguments = [f"{name}={_shortened_json(value)}" for name, value in islice(named, ARGUMENTS_CHARACTERS)]
     return f"{task.function}({shortened(', '.join(arguments), ARGUMENTS_CHARACTERS)})"
 

@@ -38,6 +38,11 @@ def suggested_url() -> str | None:
     return _database[-1].get("url")
 
 
+def suggested_app() -> str | None:
+    """Return the App that suggested commands have now."""
+    return _database[-1].get("app")
+
+
 def for_this_database(sentence: str) -> str:
     """Add the options of the running command to a suggestion about one task that another process has made."""
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)

@@ -8,15 +8,16 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.operations.sampling import is_work, number_range, samples
+from recovery.operations.sampling import Sampler, complete_sample, is_work, number_range, waiting_since
 from recovery.repositories import Unit
 from recovery.repositories.base import Repository
+from recovery.storage.backends.sql import rounded_down
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state
 from recovery.storage.settings import Settings
 
 EXACT_TASKS: Final = 20_000
-SAMPLES: Final = 4_000
+SAMPLES: Final = 2_000
 """How many tasks are read before the sample gets four times as thin."""
 
 
@@ -57,36 +58,36 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     start = (now // interval_seconds + 1 - count) * interval_seconds
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
-    position = (tasks.c.ended_at - start) / interval_seconds
-    index = sa.cast(position if connection.dialect.name == "sqlite" else sa.func.floor(position), sa.Integer)
-    wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - tasks.c.available_at))
-    recent = sa.select(index.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
+    slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
+    wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(tasks)))
+    recent = sa.select(slot.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
     # Failures are rare, so a sample would miss them. They have an index.
-    is_bad = in_state(tasks, *states.TASK_BAD_ENDS)
-    failures = connection.execute(_grouped(recent.where(is_bad).limit(EXACT_TASKS + 1))).all()
-    groups: list[tuple[int, Any]] = []
-    sampled = [states.DONE, *states.TASK_BAD_ENDS]
-    if sum(row.tasks for row in failures) <= EXACT_TASKS:
-        groups, sampled = [(1, row) for row in failures], [states.DONE]
-    for weight, is_chosen in samples(tasks, first or 0, last or 0, EXACT_TASKS, SAMPLES):
-        groups += [
-            (weight, row) for row in connection.execute(_grouped(recent.where(is_chosen))) if row.state in sampled
-        ]
-    for weight, row in groups:
+    all_failures = complete_sample(tasks, in_state(tasks, *states.TASK_BAD_ENDS))
+    groups = list(connection.execute(_grouped(all_failures.restrict(recent).limit(EXACT_TASKS + 1))))
+    sampled = [states.DONE]
+    if sum(row.tasks for row in groups) > EXACT_TASKS:
+        groups = []
+        sampled += states.TASK_BAD_ENDS
+    for sample in Sampler(Unit(connection, settings)).samples(first or 0, last or 0, EXACT_TASKS, SAMPLES):
+        rows = [row for row in connection.execute(_grouped(sample.restrict(recent))) if row.state in sampled]
+        result.is_estimate |= sample.is_estimate and bool(rows)
+        groups += rows
+    for row in groups:
         interval = result.intervals[min(row.slot, count - 1)]
-        interval.done += weight * row.tasks * (row.state == states.DONE)
-        interval.failed += weight * row.tasks * (row.state != states.DONE)
-        interval.claimed += weight * row.claimed
-        interval.waited_seconds += weight * (row.waited or 0.0)
-        result.is_estimate |= weight > 1
+        interval.done += round(row.tasks) * (row.state == states.DONE)
+        interval.failed += round(row.tasks) * (row.state != states.DONE)
+        interval.claimed += round(row.claimed or 0)
+        interval.waited_seconds += row.waited or 0.0
     return result
 
 
-def _grouped(tasks: sa.Select[Any, Any, Any]) -> sa.Executable:
-    rows, count = tasks.subquery().c, sa.func.count
-    sums = (count().label("tasks"), count(rows.wait).label("claimed"), sa.func.sum(rows.wait).label("waited"))
-    return sa.select(rows.slot, rows.state, *sums).group_by(rows.slot, rows.state)
+def _grouped(tasks: sa.Select[Any]) -> sa.Executable:
+    rows = tasks.subquery().c
+    total = sa.func.sum(rows.weight)
+    claimed = total.filter(rows.wait.is_not(None)).label("claimed")
+    waited = sa.func.sum(rows.weight * rows.wait).label("waited")
+    return sa.select(rows.slot, rows.state, total.label("tasks"), claimed, waited).group_by(rows.slot, rows.state)
 
 
 def database_time(connection: sa.Connection, settings: Settings) -> float:

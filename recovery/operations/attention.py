@@ -1,6 +1,6 @@
 """What needs attention (clause 8.14): the one answer for `status`, `doctor`, `show`, the page and the metrics.
 
-The database counts, by partial indexes. Only `delays` reads tasks that are done, and only a sample of them.
+The database counts, by partial indexes. Of the tasks that are done, only a sample is read.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -19,27 +19,29 @@ from recovery.model import overview as kinds
 from recovery.model import states
 from recovery.model.durations import ago
 from recovery.model.exchange import Declined
+from recovery.model.failures import short_error
+from recovery.model.labels import subject_of
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
 from recovery.model.overview import BAD_END_HOURS, EXAMPLES_MAX, Concern, Overview
 from recovery.model.schedules import Schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
-from recovery.operations.delays import Delays
+from recovery.operations.backlogs import Backlogs
 from recovery.operations.failure_groups import FailureGroups
 from recovery.operations.listing import list_queues
-from recovery.operations.sampling import number_range
+from recovery.operations.long_runs import LongRuns
+from recovery.operations.workload import WorkloadRepository
 from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, WorkerRepository
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
 from recovery.repositories.entries import RESOLVE, RETRY
 from recovery.repositories.schedules import ScheduleTimeRow
-from recovery.repositories.tasks.lists import has_state
+from recovery.repositories.tasks.lists import function_name, has_state
 from recovery.repositories.tasks.put_off import is_put_off, of_last_attempt
 from recovery.repositories.workflows.notices import of_notice
 from recovery.repositories.workflows.questions import is_open_question
-from recovery.storage.clock import NOW
 from recovery.storage.schema import WARNING, in_state, is_running
 from recovery.storage.settings import WEEK_SECONDS, Settings
 
@@ -60,8 +62,21 @@ STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
 SKIPS_MIN: Final = 3
 """How many times in a row a schedule has to skip for an open task before it needs attention."""
-REASON_CHARACTERS: Final = 160
 LARGE_TASKS: Final = 50_000
+SUCCESS_SECONDS: Final = 600
+SUCCESSES_PER_RETRY: Final = 10
+"""Retries need no attention if their function has been done so many times for each of them in `SUCCESS_SECONDS`."""
+URGENCY: Final = (
+    (kinds.QUESTIONS,),
+    (kinds.QUEUE_PAUSED, kinds.WORKERS_PAUSED, kinds.NO_WORKER),
+    (kinds.RUNNING_LONG,),
+    (Declined.PAUSED, Declined.UNKNOWN, states.FAILED, states.RETRYING),
+    (kinds.LIMITS_IGNORED,),
+    (kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
+)
+"""Causes come before their consequences, and within a line the largest comes first. All other kinds follow."""
+Subject = tuple[str, str | None]
+"""A queue, and the name of a task function if the tasks have one."""
 
 
 class Obstacle(NamedTuple):
@@ -81,16 +96,18 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     queues = list_queues(connection, settings, with_ended=False)
     workers = [worker for worker in WorkerRepository(Unit(connection, settings)).seen() if worker.is_alive]
     to_deliver, of_replies = survey.replies()
-    delays = Delays(survey.unit, survey.now)
-    served = [status for status in queues if status.waiting and obstacle(status, workers) is None]
+    backlogs = Backlogs(survey.workload)
+    served = [status for status in queues if obstacle(status, workers) is None]
+    held = survey.held_functions(queues)
     concerns = (
         *survey.questions(queues),
-        *_blocked(queues, workers, delays),
-        *(concern for status in served for concern in delays.backlog(status, workers)),
-        *(delays.running_long() if any(status.running for status in queues) else ()),
+        *_blocked(queues, workers, backlogs),
+        *(LongRuns(survey.workload).concerns() if any(status.running for status in queues) else ()),
+        *held.values(),
+        *survey.unknown_functions(queues),
         *_ignored_limits(queues, workers),
-        *survey.declined(queues),
-        *survey.failures(None),
+        *(concern for status in served for concern in backlogs.concerns(status, workers)),
+        *survey.failures(None, held),
         *survey.steps(),
         *of_replies,
         *survey.notices(queues),
@@ -99,7 +116,13 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *survey.asking_schedules(queues),
         *survey.skipping_schedules(),
     )
-    return Overview(survey.now, concerns, tuple(queues), tuple(workers), to_deliver, survey.is_large())
+    attention = tuple(sorted(concerns, key=_urgency))
+    return Overview(survey.now, attention, tuple(queues), tuple(workers), to_deliver, survey.is_large())
+
+
+def _urgency(concern: Concern) -> tuple[int, int]:
+    ranks = [rank for rank, peers in enumerate(URGENCY) if concern.kind in peers]
+    return (ranks[0], -concern.count) if ranks else (len(URGENCY), 0)
 
 
 def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle | None:
@@ -115,8 +138,7 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
         return None
     first = min(pauses.values(), key=lambda pause: pause.until or math.inf)
     who = "its worker is" if len(serving) == 1 else f"its {len(serving)} workers are"
-    command = suggested("list", state=states.PENDING, queue=status.queue)
-    return Obstacle(kinds.WORKERS_PAUSED, f"{who} {pause_text(first)}", command)
+    return Obstacle(kinds.WORKERS_PAUSED, f"{who} {pause_text(first)}", suggested("unpause", status.queue))
 
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
@@ -130,14 +152,14 @@ def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obst
 def pause_text(pause: WorkerPause) -> str:
     """Say until when a worker pauses, and why."""
     until = "" if pause.until is None else time.strftime(" until %Y-%m-%d %H:%M:%S", time.localtime(pause.until))
-    return f"paused{until}: {_short(pause.reason)}"
+    return f"paused{until}: {short_error(pause.reason)}"
 
 
-def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], delays: Delays) -> Iterator[Concern]:
+def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], backlogs: Backlogs) -> Iterator[Concern]:
     for status in queues:
         if status.waiting and (why := obstacle(status, workers)):
             sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
-            command = why.command or delays.worker_command(status.queue)
+            command = why.command or backlogs.worker_command(status.queue)
             yield Concern(why.kind, status.waiting, sentence, command, status.queue)
 
 
@@ -167,7 +189,7 @@ class _Rows(NamedTuple):
 
     def concern(self, kind: str, sentence: str, command: str) -> Concern:
         example = "" if self.total == 1 else ", for example"
-        ending = f"{example}: {_short(self.error)}" if self.error else ""
+        ending = f"{example}: {short_error(self.error)}" if self.error else ""
         return Concern(kind, self.total, sentence + ending, command, task_ids=self.task_ids)
 
 
@@ -176,7 +198,8 @@ class _Survey(Repository):
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
-        self.now = float(self.execute(sa.select(NOW)).scalar_one())
+        self.workload = WorkloadRepository(unit)
+        self.now = self.workload.now
 
     def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
         """Yield the open questions of each person."""
@@ -189,20 +212,46 @@ class _Survey(Repository):
             sentence = f"{'1 question waits' if count == 1 else f'{count} questions wait'} for {person!r}"
             yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
 
-    def declined(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield the tasks that their last worker has given back, because it lacks or has paused their function."""
+    def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
+        """Return a concern for each function whose tasks a pause holds back. Those in their backoff are held too."""
+        tasks = self.tables.tasks
+        is_held = is_put_off(self.tables, Declined.PAUSED)
+        if not any(status.waiting or status.later for status in queues):
+            return {}
+        held = sa.select(tasks.c.queue, function_name(self.tables), tasks.c.available_at).where(is_held).subquery().c
+        trials = sa.select(held.queue, held.function, sa.func.min(held.available_at))
+        trials = trials.group_by(held.queue, held.function).order_by(held.queue, held.function)
+        rows: Any = self.execute(trials).all()
+        return {(queue, function): self._held(queue, function, trial_at, is_held) for queue, function, trial_at in rows}
+
+    def _held(self, queue: str, function: str | None, trial_at: float, is_held: sa.ColumnElement[bool]) -> Concern:
+        tasks = self.tables.tasks
+        is_member = self._is_of((queue, function))
+        is_retrying = has_state(tasks, states.RETRYING) & is_member
+        was_given_back = in_state(tasks, states.PENDING) & is_member & (is_retrying | is_held)
+        rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or _Rows(0, (), "")
+        # A task that has not run has only the worker's reason for the pause.
+        groups = FailureGroups(self.unit).largest(states.RETRYING, is_retrying, self._count(is_retrying))
+        error = groups[0].error if groups else rows.error
+        trial = f"in {ago(trial_at - self.now)}" if trial_at > self.now else "due"
+        held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
+        sentence = f"{held}, next trial {trial}: {short_error(error)}"
+        return Concern(Declined.PAUSED.value, rows.total, sentence, suggested("unpause", queue), queue, rows.task_ids)
+
+    def _is_of(self, subject: Subject) -> sa.ColumnElement[bool]:
+        queue, function = subject
+        return (self.tables.tasks.c.queue == queue) & function_name(self.tables).is_not_distinct_from(function)
+
+    def unknown_functions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
+        """Yield the tasks that their last worker has given back, because it lacks their code."""
         if not any(status.waiting or status.later for status in queues):
             return
-        latest_first = self.tables.tasks.c.claimed_at.desc()
-        left_behind: list[Concern] = []
-        for kind in Declined:
-            is_declined = is_put_off(self.tables, kind)
-            if rows := self._rows(self.tables.tasks, is_declined, latest_first, of_last_attempt(self.tables, "reason")):
-                command = suggested("show", rows.task_ids[0][:12])
-                yield rows.concern(kind.value, f"{rows.total} put off by workers", command)
-                if kind is Declined.UNKNOWN:
-                    left_behind += self._left_behind(is_declined)
-        yield from left_behind
+        tasks = self.tables.tasks
+        is_unknown = is_put_off(self.tables, Declined.UNKNOWN)
+        if rows := self._rows(tasks, is_unknown, tasks.c.claimed_at.desc(), of_last_attempt(self.tables, "reason")):
+            command = suggested("show", rows.task_ids[0][:12])
+            yield rows.concern(Declined.UNKNOWN.value, f"{rows.total} put off by workers", command)
+            yield from self._left_behind(is_unknown)
 
     def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
@@ -216,8 +265,8 @@ class _Survey(Repository):
                 command = suggested("schedule remove", name)
                 yield Concern(kinds.SCHEDULE_LEFT_BEHIND, 1, sentence, command, task_ids=(row.last_task_id,))
 
-    def failures(self, sender: str | None) -> Iterator[Concern]:
-        """Yield the tasks that ended badly and were not settled, and those that wait for another attempt."""
+    def failures(self, sender: str | None, held: Collection[Subject] = ()) -> Iterator[Concern]:
+        """Yield the tasks that ended badly and were not settled, and the retries of functions that are not `held`."""
         tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
         sent_by = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery()
         is_wanted = sa.true() if sender is None else sent_by == sender
@@ -231,9 +280,20 @@ class _Survey(Repository):
         for state, verb in BAD_ENDS.items():
             command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
             yield from self._grouped(state, is_news, f"{verb} in the last {BAD_END_HOURS} hours", command)
-        command = suggested("list", state=states.RETRYING)
-        yield from self._grouped(states.RETRYING, is_wanted, "will be tried again after an error", command)
+        is_retried = sa.and_(is_wanted, *(~self._is_of(subject) for subject in held))
+        if self._are_many_retries(is_retried):
+            command = suggested("list", state=states.RETRYING)
+            yield from self._grouped(states.RETRYING, is_retried, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
+
+    def _are_many_retries(self, is_wanted: sa.ColumnElement[bool]) -> bool:
+        """Whether any function has more than a few retries among many successes."""
+        tasks = self.tables.tasks
+        retries = sa.select(tasks.c.queue, function_name(self.tables))
+        subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
+        counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
+        done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
+        return any(SUCCESSES_PER_RETRY * count > done.get((queue, function), 0) for queue, function, count in counts)
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
         """Yield the failures of one state. The error in the sentence is that of their largest group."""
@@ -245,7 +305,7 @@ class _Survey(Repository):
             concern = rows._replace(error=groups[0].error if groups else rows.error).concern(state, headline, command)
             if groups[1:]:
                 share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"
-                concern = replace(concern, sentence=f"{headline}, {share} with: {_short(groups[0].error)}")
+                concern = replace(concern, sentence=f"{headline}, {share} with: {short_error(groups[0].error)}")
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
@@ -327,7 +387,7 @@ class _Survey(Repository):
         """Yield the schedules that cannot fire, those that nothing fires, and those that are ahead of the clock."""
         due = ScheduleRepository(self.unit).due(self.now)
         if broken := [row for row in due if row.error]:
-            sentence = f"{_schedules(broken)} cannot fire: {_short(broken[0].error or '')}"
+            sentence = f"{_schedules(broken)} cannot fire: {short_error(broken[0].error or '')}"
             yield Concern(kinds.SCHEDULES_BROKEN, len(broken), sentence, suggested("schedule list"))
         if late := [row for row in due if not row.error and row.next_at <= self.now - SCHEDULE_LATE_SECONDS]:
             sentence = f"{_schedules(late)} did not fire on time: schedules need a running worker or service"
@@ -356,8 +416,7 @@ class _Survey(Repository):
             yield Concern(kinds.SCHEDULES_SKIPPING, len(skipping), sentence, command, task_ids=task_ids)
 
     def is_large(self) -> bool:
-        first, last = number_range(self.tables.tasks)
-        return bool(self.execute(sa.select(last - first >= LARGE_TASKS)).scalar())
+        return self.workload.last_number - self.workload.first_number >= LARGE_TASKS
 
     def _collects(self, outbox: sa.Table, recipient: str) -> bool:
         """Whether rows were delivered to this name lately. Those who only `wait` for results never collect any."""
@@ -399,8 +458,3 @@ def _replies(count: int) -> str:
 
 def _questions(count: int) -> str:
     return "1 question" if count == 1 else f"{count} questions"
-
-
-def _short(reason: str) -> str:
-    line = " ".join(reason.split())
-    return line if len(line) <= REASON_CHARACTERS else f"{line[: REASON_CHARACTERS - 1]}…"

@@ -14,6 +14,7 @@ from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
+from recovery.operations.sampling import waiting_since
 from recovery.repositories import LimitRepository, ListRepository, Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.storage.clock import NOW_ONCE
@@ -41,7 +42,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
         count.label("open"),
         count.filter(is_claimed).label("running"),
         count.filter(is_waiting).label("waiting"),
-        sa.func.min(tasks.c.available_at).filter(is_waiting).label("oldest_at"),
+        sa.func.min(waiting_since(tasks)).filter(is_waiting).label("oldest_at"),
     )
     rows = repository.execute(counted.where(in_state(tasks, *states.TASK_ACTIVE)).group_by(tasks.c.queue))
     queues = {row.queue: row for row in rows}

@@ -8,14 +8,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.model.messages import WorkerStatus
 from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
-from recovery.operations.sampling import is_work, number_range, samples
+from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.tasks.lists import function_name
@@ -25,27 +25,32 @@ from recovery.storage.settings import Settings
 
 EXACT_TASKS: Final = 5_000
 SAMPLES: Final = 400
-MINUTE, HOUR = 60, 3_600
+MINUTE: Final = 60
+HOUR: Final = 3_600
 BACKLOGS_MAX: Final = 3
 """Of how many long backlogs the start is read in full."""
-
-
-class Flow(NamedTuple):
-    """How many tasks of a queue became claimable in some period, and how many ended."""
-
-    arrived: int = 0
-    ended: int = 0
-    is_estimate: bool = False
 
 
 @dataclass(slots=True)
 class Runs:
     """The ended tasks of a function. `seconds` has the run times of the done ones that were read."""
 
-    done: int = 0
-    failed: int = 0
+    done: float = 0
+    failed: float = 0
     seconds: list[float] = field(default_factory=list)
-    is_estimate: bool = False
+
+    def add(self, row: Any) -> None:
+        """Count a task of a sample."""
+        if row.state == states.DONE:
+            self.done += row.weight
+            self.seconds.append(max(0.0, row.seconds))
+        else:
+            self.failed += row.weight
+
+    def stats(self, function: str, *, is_estimate: bool) -> FunctionStats:
+        """Return the figures for `Workload.functions`."""
+        times = (self.percentile(50), self.percentile(95))
+        return FunctionStats(function, round(self.done), round(self.failed), *times, is_estimate)
 
     def percentile(self, percent: int) -> float | None:
         """Return the run time that so many percent did not exceed."""
@@ -64,73 +69,95 @@ class WorkloadRepository(Repository):
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
         row: Any = self.execute(sa.select(NOW, *number_range(self.tables.tasks))).one()
-        self.now, self._first, self._last = float(row[0]), row[1] or 0, row[2] or 0
+        self.now = float(row[0])
+        self.first_number: int = row[1] or 0
+        self.last_number: int = row[2] or 0
 
     def workload(self, workers: Sequence[WorkerStatus]) -> Workload:
         """See `Queue.workload`."""
-        flows, queues = self.flows(self.now - MINUTE, self.now), []
-        for name in sorted({*flows, *(name for worker in workers if worker.is_alive for name in worker.queues)}):
-            (arrived, ended, is_estimate), slots = flows.get(name, Flow()), slots_of(name, workers)
+        arrived, ended, is_estimate = self._last_minute()
+        queues = []
+        for name in sorted({*arrived, *(name for worker in workers if worker.is_alive for name in worker.queues)}):
+            slots = slots_of(name, workers)
             count, busy = (None, None) if slots is None else (slots.count, slots.busy)
-            queues.append(QueueFlow(name, arrived, ended, count, busy, is_estimate))
-        functions = [
-            FunctionStats(name, runs.done, runs.failed, runs.percentile(50), runs.percentile(95), runs.is_estimate)
-            for name, runs in self._functions().items()
-        ]
-        functions.sort(key=lambda stats: (-stats.failed, -stats.done, stats.function))
-        return Workload(self.now, tuple(queues), tuple(functions))
+            queues.append(QueueFlow(name, round(arrived[name]), round(ended[name]), count, busy, is_estimate))
+        return Workload(self.now, tuple(queues), tuple(self._functions()))
 
-    def flows(self, since: float, until: float) -> dict[str, Flow]:
-        """Count the tasks of each queue that became claimable, and those that ended, after `since` and by `until`."""
-        tasks, count = self.tables.tasks, sa.func.count()
-        has_arrived, has_ended = ((at > since) & (at <= until) for at in (tasks.c.available_at, tasks.c.ended_at))
-        counts = sa.select(tasks.c.queue, count.filter(has_arrived), count.filter(has_ended))
-        counts = counts.where(is_work(tasks), has_arrived | has_ended).group_by(tasks.c.queue)
-        flows: dict[str, Flow] = defaultdict(Flow)
-        for weight, is_chosen in self._samples:
-            for name, arrived, ended in self.connection.execute(counts.where(is_chosen)):
-                before = flows[name]
-                sums = (before.arrived + weight * arrived, before.ended + weight * ended)
-                flows[name] = Flow(*sums, before.is_estimate or weight > 1)
-        return dict(flows)
+    def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
+        """Count the arrivals and endings of each queue. If any come from a sample, it may have missed others too."""
+        tasks = self.tables.tasks
+        since = self.now - MINUTE
+        due_at = first_due_at(self.tables)
+        has_arrived = (tasks.c.available_at > since) & (due_at > since) & (due_at <= self.now)
+        has_ended = (tasks.c.ended_at > since) & (tasks.c.ended_at <= self.now)
+        changed = sa.select(tasks.c.queue, has_arrived.label("has_arrived"), has_ended.label("has_ended"))
+        changed = changed.where(is_work(tasks), has_arrived | has_ended)
+        arrived = defaultdict[str, float](float)
+        ended = defaultdict[str, float](float)
+        is_estimate = False
+        for sample in self._samples:
+            rows = sample.restrict(changed).subquery().c
+            total = sa.func.sum(rows.weight)
+            counts = sa.select(rows.queue, total.filter(rows.has_arrived), total.filter(rows.has_ended))
+            groups: Any = self.execute(counts.group_by(rows.queue))
+            for name, arrivals, endings in groups:
+                arrived[name] += arrivals or 0
+                ended[name] += endings or 0
+                is_estimate |= sample.is_estimate
+        return arrived, ended, is_estimate
 
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
         """Return the run times of done tasks, of any age, by queue and function."""
-        tasks, usual = self.tables.tasks, defaultdict[tuple[str, str | None], Runs](Runs)
-        for _, row in self._ended(tasks.c.queue.in_(queues), tasks.c.state == states.DONE):
+        tasks = self.tables.tasks
+        rows = self._ended(self._samples, tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
+        usual = defaultdict[tuple[str, str | None], Runs](Runs)
+        for row in {row.number: row for _, row in rows}.values():
             usual[row.queue, row.function].seconds.append(max(0.0, row.seconds))
         return dict(usual)
 
-    def _functions(self) -> dict[str, Runs]:
-        tasks, functions = self.tables.tasks, defaultdict[str, Runs](Runs)
-        is_recent, is_bad = tasks.c.ended_at > self.now - HOUR, in_state(tasks, *states.TASK_BAD_ENDS)
+    def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
+        """Count the tasks that were done in the last seconds, by queue and function."""
+        tasks = self.tables.tasks
+        counts = defaultdict[tuple[str, str | None], float](float)
+        for _, row in self._ended(self._samples, tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds):
+            counts[row.queue, row.function] += row.weight
+        return counts
+
+    def _functions(self) -> list[FunctionStats]:
+        tasks = self.tables.tasks
+        is_recent = tasks.c.ended_at > self.now - HOUR
+        is_bad = in_state(tasks, *states.TASK_BAD_ENDS)
         # Failures are rare, so a sample would miss them. They have an index.
         some_failures = sa.select(tasks.c.number).where(is_bad, is_recent).limit(EXACT_TASKS + 1).subquery()
         are_few = self.execute(sa.select(sa.func.count()).select_from(some_failures)).scalar_one() <= EXACT_TASKS
-        rows = [(1, row) for row in self.execute(self._runs().where(is_bad, is_recent))] if are_few else []
+        rows = list(self._ended([complete_sample(tasks, is_bad)], is_recent)) if are_few else []
         sampled = [states.DONE] if are_few else [states.DONE, *states.TASK_BAD_ENDS]
-        for weight, row in [*rows, *self._ended(is_recent, tasks.c.state.concat("").in_(sampled))]:
+        rows += self._ended(self._samples, is_recent, tasks.c.state.concat("").in_(sampled))
+        is_estimate = any(sample.is_estimate for sample, _ in rows)
+        functions = defaultdict[str, Runs](Runs)
+        for _, row in rows:
             if row.function is not None:
-                runs, is_done = functions[row.function], row.state == states.DONE
-                runs.done, runs.failed = runs.done + weight * is_done, runs.failed + weight * (not is_done)
-                runs.seconds += [max(0.0, row.seconds)] if is_done else []
-                runs.is_estimate |= weight > 1
-        return functions
+                functions[row.function].add(row)
+        stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
+        return sorted(stats, key=lambda function: (-function.failed, -function.done, function.function))
 
-    def _runs(self) -> sa.Select[Any]:
+    def _ended(self, samples: Sequence[Sample], *conditions: sa.ColumnElement[bool]) -> Iterator[tuple[Sample, Any]]:
         tasks = self.tables.tasks
         seconds = (tasks.c.ended_at - tasks.c.claimed_at).label("seconds")
-        return sa.select(tasks.c.queue, tasks.c.state, function_name(self.tables), seconds).where(is_work(tasks))
+        runs = sa.select(tasks.c.number, tasks.c.queue, tasks.c.state, function_name(self.tables), seconds)
+        runs = runs.where(is_work(tasks), *conditions)
+        return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
-    def _ended(self, *conditions: sa.ColumnElement[bool]) -> Iterator[tuple[int, Any]]:
-        runs = self._runs().where(*conditions)
-        return ((weight, row) for weight, is_chosen in self._samples for row in self.execute(runs.where(is_chosen)))
+    def samples(self, below: int | None = None) -> list[Sample]:
+        """Return samples that stand for all tasks, or for those with a number below this one."""
+        return self._samples if below is None else self._samples_from([below - 1])
 
     @cached_property
-    def _samples(self) -> list[tuple[int, sa.ColumnElement[bool]]]:
+    def _samples(self) -> list[Sample]:
         """Tasks end at the start of a backlog, however long it is. So a new sample begins at the running ones."""
-        tasks, tops = self.tables.tasks, [self._last]
-        if self._last - self._first >= EXACT_TASKS:
+        tasks = self.tables.tasks
+        tops = [self.last_number]
+        if self.last_number - self.first_number >= EXACT_TASKS:
             running = self.connection.execute(sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks)))
             newest = Counter[str]()
             for name, number in running:
@@ -138,5 +165,9 @@ class WorkloadRepository(Repository):
             for _, number in newest.most_common():
                 if tops[-1] - number > EXACT_TASKS / 2 and len(tops) <= BACKLOGS_MAX:
                     tops.append(number)
-        ranges = pairwise([*tops, self._first - 1])
-        return [sample for top, below in ranges for sample in samples(tasks, below + 1, top, EXACT_TASKS, SAMPLES)]
+        return self._samples_from(tops)
+
+    def _samples_from(self, tops: Sequence[int]) -> list[Sample]:
+        sampler = Sampler(self.unit)
+        ranges = pairwise([*tops, self.first_number - 1])
+        return [sample for top, below in ranges for sample in sampler.samples(below + 1, top, EXACT_TASKS, SAMPLES)]

@@ -39,6 +39,10 @@ INCIDENTS: Final = 6
 """The first protocol with tracebacks, slots, the overview, the workload, counts, and filters by error."""
 UNPAUSES: Final = 7
 """The first protocol with which a paused worker learns of `unpause`."""
+CAUSES: Final = 7
+"""The first protocol with which a worker names the cause of a failure."""
+ARGUMENT_FILTER: Final = 7
+"""The first protocol that lists tasks by an argument."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

@@ -31,6 +31,8 @@ COMMENT: Final = "comment"
 """An entry of a question: `reason` is what the person wrote beside the answer."""
 TRACEBACK: Final = "traceback"
 """An entry of a task: `reason` is where the handler was when the attempt that began with `fence` failed."""
+CAUSE: Final = "cause"
+"""An entry of a task: `reason` is the cause that the worker has named for a failed attempt (clause 8.19)."""
 BUDGET: Final = "budget"
 """An entry of a root: the budget of its chain begins again at the task whose number is in `fence`."""
 DATABASE: Final = "database"
@@ -150,12 +152,12 @@ class JournalEntryRepository(Repository):
         ]
         self.insert(self.tables.journal, entries)
 
-    def add_tracebacks(self, tracebacks: Sequence[tuple[TaskRow, str]]) -> None:
-        """Store the traceback of the last attempt of each row, unless that attempt already has one."""
+    def add_failure_details(self, details: Sequence[tuple[TaskRow, str, str]]) -> None:
+        """Store a subject and its text for the last attempt of each row, unless that attempt already has it."""
         entries = [
-            {"number": row.number, "subject": TRACEBACK, "fence": row.fence - row.resumes, "attempt": row.attempts}
+            {"number": row.number, "subject": subject, "fence": row.fence - row.resumes, "attempt": row.attempts}
             | {"owner": row.owner, "claimed_at": row.now, "ended_at": row.now, "reason": text}
-            for row, text in tracebacks
+            for row, subject, text in details
         ]
         if entries:
             insert = self.backend.insert_new(self.tables.journal, "number", "subject", "fence")

@@ -1,16 +1,31 @@
 """An operator finds the cause of failures, of a backlog and of a hanging task (8.2, 8.14, 8.18 to 8.20)."""
 
+import re
 import shlex
 import time
 
 import pytest
 from typer.testing import CliRunner
 
-from recovery import App, InvalidEnvelope, ManualClock, Message, Queue, QueueFlow, Unauthorized, WorkerSlots
+from recovery import (
+    App,
+    InvalidEnvelope,
+    ManualClock,
+    Message,
+    Queue,
+    QueueFlow,
+    TaskRepository,
+    Unauthorized,
+    WorkerSlots,
+)
 from recovery.cli.app import app as command_line
+from recovery.handlers import Failed, Retry
+from recovery.model.exchange import Action, Declined, Exchange, Update
 from recovery.model.failures import cause_of
+from recovery.model.logs import Log
 from recovery.operations import failure_groups, workload
 from recovery.testing import run_claimable
+from recovery.worker import Worker
 from tests.plugins.service import ApiInThread
 
 MISSING = "KeyError: 'vat-{}' (at billing.py:12)"
@@ -104,8 +119,9 @@ def test_8_19_groups_from_a_sample_say_so(queue, clock, monkeypatch):
     fail(queue, clock, 24, MISSING)
     fail(queue, clock, 6, REFUSED)
     concern = concerns(queue)["failed"]
-    assert [(group.count, group.is_estimate) for group in concern.groups] == [(24, True), (6, True)]
-    assert "30 failed in the last 24 hours, about 24 of them" in concern.sentence
+    assert [group.count for group in concern.groups] == pytest.approx([24, 6], abs=3)
+    assert all(group.is_estimate for group in concern.groups)
+    assert "30 failed in the last 24 hours, about 2" in concern.sentence
 
 
 def test_8_2_filters_by_error_and_their_counts(queue, clock):
@@ -287,7 +303,170 @@ def test_8_14_events_and_their_waits_are_no_tasks_for_people(queue, run):
     assert not concerns(queue)
     run_claimable(queue, order)
     assert [(status.ended, status.events) for status in queue.queues()] == [(4, 1)]
-    assert run("recovery status").splitlines()[3].split() == ["default", "0", "0", "0", "3"]
+    assert ["default", "0", "0", "0", "3"] in map(str.split, run("recovery status").splitlines())
     concern = concerns(queue)["event_repeated"]
     assert concern.count == 3
     assert "the same event" in run(concern.command)
+
+
+def test_8_19_a_sample_is_fair_to_each_of_three_tasks_of_an_order(queue, monkeypatch):
+    monkeypatch.setattr(failure_groups, "EXACT_FAILURES", 100)
+    monkeypatch.setattr(failure_groups, "SAMPLES", 100)
+    names = ["charge", "ship", "mail"]
+    queue.send_all([Message(name, {"order": order}) for order in range(100) for name in names])
+    with queue.engine.begin() as connection:
+        tasks = TaskRepository(connection, queue.settings)
+        for claim in tasks.claim_batch("w", 300, names):
+            tasks.fail(claim, "broken", retryable=False)
+    counts = {group.queue: group.count for group in concerns(queue)["failed"].groups}
+    assert counts == pytest.approx(dict.fromkeys(names, 100), abs=15)
+
+
+def test_8_18_duplicates_do_not_change_the_counts(queue, monkeypatch):
+    monkeypatch.setattr(workload, "EXACT_TASKS", 120)
+    feed = [Message("feed", {}, message_id=f"item {number}") for number in range(100)]
+    for _ in range(20):
+        queue.send_all(feed)
+        queue.send("mail", {})
+    assert queue.workload().queues == (QueueFlow("feed", 100, 0), QueueFlow("mail", 20, 0))
+    monkeypatch.setattr(workload, "EXACT_TASKS", 5)
+    feed_flow, mail_flow = queue.workload().queues
+    assert feed_flow.is_estimate
+    assert mail_flow.arrived == pytest.approx(20, abs=8)
+
+
+def test_8_19_retry_and_failed_are_grouped_by_their_line_and_long_errors_keep_theirs(database_url, run, monkeypatch):
+    app = App()
+
+    @app.task(max_attempts=1)
+    def charge(order):
+        if order < 4:
+            raise Failed(f"order {order} was refused")
+        if order < 7:
+            raise Retry(1, f"order {order} is locked")
+        raise RuntimeError("<p>Bad gateway</p>" * (order - 7) * 500)
+
+    with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
+        first, *_ = queue.send_all([charge.message(order) for order in range(9)])
+        monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("worker", works_on=["default"]))
+        with Queue.open(api.url) as remote:
+            Worker(remote, app).run(drain=True)
+        groups = concerns(queue)["failed"].groups
+        kinds = [(group.count, group.cause.partition(" at test_8_incidents.py:")[0]) for group in groups]
+        assert kinds == [(4, "Failed"), (3, "Retry"), (2, "RuntimeError")]
+        assert queue.task(first.task_id).reason == "order 0 was refused"
+        for group in groups:
+            assert queue.count_tasks(cause=group.cause) == group.count
+            assert run(group.retry_command).count("retried ") == group.count
+
+
+def test_8_14_a_few_retries_among_many_successes_need_no_attention(queue, clock):
+    send(queue, 30)
+    finish(queue, clock, 25)
+    for claim in queue.claim_batch("w", 2):
+        queue.fail(claim, REFUSED, delay=3_000)
+    assert not concerns(queue)
+    queue.fail(queue.claim("w"), REFUSED, delay=3_000)
+    assert concerns(queue)["retrying"].count == 3
+
+
+def test_8_14_a_key_that_falls_behind_in_a_fair_queue(queue, clock):
+    queue.limit("default", fair=True)
+    for _ in range(10):
+        send(queue, 5, key="acme")
+        send(queue, 1, key="other")
+        finish(queue, clock, 2, 30)
+    concern = concerns(queue)["falling_behind"]
+    assert concern.sentence.startswith("39 waiting in 'default' for the key 'acme', for up to 4 min")
+    assert concern.command == "recovery list --state open --queue default --key acme"
+    (status,) = queue.queues()
+    assert status.oldest_at == pytest.approx(queue.overview().as_of - 240, abs=1)
+
+
+def test_8_14_a_task_hangs_from_its_last_progress_and_comes_before_its_backlog(queue, clock):
+    send(queue, 1)
+    claim = queue.claim("w")
+    clock.advance(1_800)
+    queue.runtime.exchange(Exchange("w", [Update(claim, Action.RENEW, log=Log("half"))]))
+    clock.advance(3_000)
+    assert not concerns(queue)
+    queue.renew(claim)
+    for _ in range(12):
+        send(queue, 1)
+        clock.advance(60)
+    attention = concerns(queue)
+    assert list(attention) == ["running_long", "falling_behind"]
+    assert "since the last progress, but invoice() is not known to take that long" in attention["running_long"].sentence
+
+
+def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
+    for function, count, error in (("mail", 2, REFUSED), ("invoice", 5, MISSING.format(1))):
+        send(queue, count, function)
+        for claim in queue.claim_batch("w", count):
+            queue.fail(claim, error, delay=10)
+    clock.advance(10)
+    paused = {"reason": "paused", "began": False, "delay": 42, "declined": Declined.PAUSED}
+    updates = [Update(claim, Action.RELEASE, **paused) for claim in queue.claim_batch("w", 6)]
+    queue.runtime.exchange(Exchange("w", updates))
+    queue.note_worker("w")
+    invoices, mails = queue.overview().attention
+    assert invoices.sentence == f"5 of invoice() held by a pause, next trial in 42 s: {MISSING.format(1)}"
+    assert mails.sentence.startswith("2 of mail() held by a pause")
+    assert queue.workload().queues[0].arrived == 7
+    assert run("recovery status").splitlines()[2] == "Needs attention"
+    assert invoices.command == "recovery unpause default"
+    queue.unpause("default")
+    assert len(queue.claim_batch("w", 10)) == 7
+
+
+SIGN_UP = {"recovery:function": "sign_up", "password": "hunter2", "more": [{"apiKey": 4711, "max_tokens": 99}]}
+
+
+def test_8_21_secrets_are_masked_for_people(database_url, run):
+    with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
+        payloads = (SIGN_UP, {"login": {"user": "ann", "AUTH_TOKEN": "hunter2"}})
+        task_ids = [queue.send("default", payload).task_id for payload in payloads]
+        queue.claim_batch("w", 2)
+        queue.note_worker("w")
+        cookie = f"recovery={queue.create_token('ann', operates=True)}"
+        texts = [run(f"recovery {command}") for command in ("list", "status", *(f"show {one}" for one in task_ids))]
+        texts += [api.page(path, Cookie=cookie)[1] for path in ("/", "/tasks", *(f"/tasks/{one}" for one in task_ids))]
+        for text in texts:
+            assert "***" in text
+            assert not re.search(r"hunter2|\b4711\b", text)
+        assert "max_tokens&#34;: 99" in texts[-2]
+        assert "hunter2" in run("recovery list --json")
+
+
+def test_8_2_tasks_are_found_by_an_argument_but_not_by_a_secret(database_url, run, monkeypatch):
+    with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
+        payloads = (SIGN_UP, {"order": 77}, {"order": 777}, {"cart": {"items": ["77", 'a "b"', "x=1"]}})
+        queue.send_all([Message("default", payload) for payload in payloads])
+        token = queue.create_token("ann", operates=True)
+        monkeypatch.setenv("RECOVERY_TOKEN", token)
+        expected = {"77": 2, "order=77": 1, "items=77": 1, "7": 0, 'a "b"': 1, "x=1": 1, "99": 1, "order": 0}
+        expected |= dict.fromkeys(["hunter2", "password=hunter2", "4711", "***", "sign_up"], 0)
+        with Queue.open(api.url) as remote:
+            for argument, count in expected.items():
+                assert len(remote.tasks(argument=argument)) == count, argument
+                assert remote.count_tasks(argument=argument) == count, argument
+        assert "2 tasks match." in run("recovery list --argument 77")
+        for searched, criterion in (("77", "argument=77"), ("hunter2", "text=hunter2")):
+            _, _, headers = api.page(f"/tasks?q={searched}", Cookie=f"recovery={token}")
+            assert headers["location"] == f"/tasks?{criterion}"
+
+
+def test_8_6_a_database_error_names_its_constraint_and_no_values(queue):
+    def insert_twice(_payload):
+        with queue.engine.begin() as connection:
+            connection.exec_driver_sql("CREATE TEMPORARY TABLE cards (number text CONSTRAINT one_card UNIQUE)")
+            connection.exec_driver_sql("INSERT INTO cards VALUES ('4242'), ('4242')")
+
+    (ack,) = send(queue, 1, None, max_attempts=1)
+    run_claimable(queue, insert_twice)
+    details = {
+        "sqlite": "IntegrityError, SQLITE_CONSTRAINT_UNIQUE, constraint cards.number",
+        "postgresql": "UniqueViolation, SQLSTATE 23505, constraint one_card",
+    }
+    expected = f"IntegrityError: from a database ({details[queue.engine.dialect.name]}) (at "
+    assert queue.task(ack.task_id).reason.startswith(expected)

@@ -231,7 +231,7 @@ def test_16_7_the_page_asks_an_operator_for_a_larger_budget(shop, api):
     spend(shop, claim, 1)
     shop.fail(claim, "no", retryable=False)
     sender, operator = Visitor(api, "shop", sends_to=["default"]), Visitor(api, "root", operates=True)
-    assert "Run again" not in sender.get(f"/tasks/{task_id}").text
+    assert 'id="do-retry"' not in sender.get(f"/tasks/{task_id}").html
     assert "A new budget" in operator.get(f"/tasks/{task_id}").text
     for visitor, amount, status in ((sender, "3", 403), (operator, "much", 422), (operator, "2.5", 200)):
         assert visitor.post(f"/tasks/{task_id}", do="retry", budget_usd=amount).status == status

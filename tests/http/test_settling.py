@@ -191,7 +191,7 @@ def test_5_10_resolve_on_the_page(api, firm):
     page.get(path).post(path, do="resolve", result='"receipt <evil>"', why="The bank has it.")
     assert firm.task(request).retried_as in html.unescape(page.html)
     firm.send_all([Message("q", {}, deadline=1.0)] * 3)
-    assert "3 tasks closed" in page.get("/all/close?state=expired").post("/all/close?state=expired").text
+    assert "3 tasks resolved" in page.get("/all/close?state=expired").post("/all/close?state=expired").text
     assert attention(firm) == {}
 
 

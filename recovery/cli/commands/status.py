@@ -14,14 +14,14 @@ import typer
 from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
 from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, duration, opened, shown
-from recovery.cli.output.terminal import clock_time, cut, table, wrapped
+from recovery.cli.output.terminal import clock_time, cut, table, table_with_notes, wrapped
 from recovery.model.durations import ago, span
 from recovery.model.encoding.display import one_line, printable
-from recovery.model.fields import shortened
+from recovery.model.failures import short_error
 from recovery.model.labels import listed_label, subject_of
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
-from recovery.operations.attention import LARGE_TASKS, REASON_CHARACTERS, pause_text
+from recovery.operations.attention import LARGE_TASKS, pause_text
 
 NAMED_MAX = 5
 FUNCTIONS_MAX, GROUPS_MAX = 8, 3
@@ -42,7 +42,7 @@ def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", a
         if as_json:
             print(json.dumps(facts(queue, totals=totals is not False)))
         else:
-            print("\n".join([cut(f"Database  {shown(url)}"), "", *overview(queue, totals=totals)]))
+            print("\n".join([printable(f"Database  {shown(url)}"), "", *overview(queue, totals=totals)]))
 
 
 def watch(
@@ -101,7 +101,7 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
         replies += f", {kept} kept until collected" if kept > 0 else ""
     lines += ["", *worker_lines(queue, current.workers, current.as_of), "", replies]
     problems = [line for concern in current.attention for line in concern_lines(concern)]
-    return [*lines, "", "Needs attention", *problems] if problems else lines
+    return ["Needs attention", *problems, "", *lines] if problems else lines
 
 
 def concern_lines(concern: Concern) -> Iterator[str]:
@@ -110,9 +110,12 @@ def concern_lines(concern: Concern) -> Iterator[str]:
     for group in concern.groups[:GROUPS_MAX]:
         count = f"about {group.count}" if group.is_estimate else str(group.count)
         times = " to ".join(dict.fromkeys(clock_time(at)[-8:] for at in (group.first_at, group.last_at) if at))
-        yield cut(f"    {count} of {subject_of(group.function, group.queue)}, {times}")
-        yield wrapped(f"      {one_line(shortened(group.error, REASON_CHARACTERS))}", 6)
+        yield wrapped(f"    {count} of {subject_of(group.function, group.queue)}, {times}")
+        yield wrapped(f"      {short_error(group.error)}", 6)
         yield f"      {group.retry_command or group.list_command}"
+    if concern.groups[GROUPS_MAX:]:
+        others = concern.count - sum(group.count for group in concern.groups[:GROUPS_MAX])
+        yield f"    {'about ' * concern.groups[0].is_estimate}{others} more in smaller groups"
     yield f"    {concern.command}"
 
 
@@ -149,7 +152,7 @@ def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> l
     for one in queues:
         oldest = "" if one.oldest_at is None else ago(now - one.oldest_at)
         rows.append((one.queue, *(str(getattr(one, name)) for name in counts), oldest, one.paused or ""))
-    return table(rows, numbers=range(1, len(counts) + 2))
+    return table_with_notes(rows, numbers=range(1, len(counts) + 2))
 
 
 def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> list[str]:
@@ -164,11 +167,11 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
         pauses += [
             wrapped(printable(f"{worker.owner} has {pause.queue!r} {pause_text(pause)}")) for pause in worker.pauses
         ]
-    return table(rows) + pauses
+    return table_with_notes(rows) + pauses
 
 
 def running_label(task: Task, now: float) -> str:
-    """Return a running task. Its time comes first, because the end of a line may be cut."""
+    """Return a running task, after the time that it has run."""
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 

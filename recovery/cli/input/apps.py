@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import pickle
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, redirect_stdout, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -89,9 +90,7 @@ class ServedApp:
             return app
         # The import may have loaded these from a file, and the other processes need them too.
         variables = {name: os.environ[name] for name in (*SECRET_VARIABLES, SCHEMA_VARIABLE) if name in os.environ}
-        self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
-        self._sending_url = self._url_of_senders(app)
-        place = self._with_credentials(app, self._place_of(app))
+        place = self.find_place(app)
         if place.url_with_arguments is None and read_url(place.url).get_backend_name() == "postgresql":
             app.on_start(partial(self._check_late_engines, app, place.url))
         self._move_to(place)
@@ -102,6 +101,12 @@ class ServedApp:
                 note_local_file()
             self._on_start(place.url)
         return app
+
+    def find_place(self, app: App) -> Place:
+        """Return where the worker of an imported App has its queue. Raises Misconfigured."""
+        self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
+        self._sending_url = self._url_of_senders(app)
+        return self._with_credentials(app, self._place_of(app))
 
     def needs_app(self) -> bool:
         """Whether only a process that has imported the App can connect."""
@@ -231,6 +236,13 @@ class ServedApp:
             options["url"] = suggested_url()
         self._until_exit.enter_context(suggesting(options))
         hide_urls(place.url)
+
+
+def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
+    """Import an App, and return the database that `recovery work` would serve for it. Raises Misconfigured."""
+    with redirect_stdout(sys.stderr):
+        app = load_app(name)
+        return ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print).find_place(app)
 
 
 def loaded_url() -> str:

@@ -55,6 +55,22 @@ def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[st
     return [cut("  ".join(aligned(*cell) for cell in enumerate(row)).rstrip(), line_cells) for row in rows]
 
 
+def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
+    """Return a table whose last column is never cut. A text that does not fit there is wrapped below its row."""
+    lines = table(rows, numbers)
+    if all(line.endswith(printable(row[-1])) for line, row in zip(lines, rows, strict=True)):
+        return lines
+    starts = table([row[:-1] for row in rows], numbers)
+    start_cells = max(map(cell_len, starts)) + 2
+    lines = []
+    for start, row in zip(starts, rows, strict=True):
+        line = (set_cell_size(start, start_cells) + printable(row[-1])).rstrip()
+        if cell_len(line) > width():
+            line = start if row is rows[0] else f"{start}\n{wrapped('  ' + printable(row[-1]))}"
+        lines.append(line)
+    return lines
+
+
 def wrapped(text: str, indent_cells: int | None = None) -> str:
     """Break lines at the width of the terminal. By default, a line goes on two cells further in than it began."""
     return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width(), indent_cells))

@@ -45,7 +45,7 @@ from recovery.http.schemas import (
     schema_of,
 )
 from recovery.model.exchange import LOST, Action, Declined, Demand, Exchange, Exchanged, Update
-from recovery.model.failures import storable_traceback
+from recovery.model.failures import storable_cause, storable_traceback
 from recovery.model.fields import TEXT_KEY, integer, one_of, seconds
 from recovery.model.inputs.costs import COST, RunCost
 from recovery.model.inputs.messages import following_messages
@@ -96,6 +96,7 @@ UPDATE_FIELDS: Final[Fields] = {
     "notes": NOTES.described("What the worker observed about the task's steps during this run."),
     "log": REPORTED_LOG.described("New output. Here, `end` counts the characters of this attempt."),
     "traceback": TEXT.described("Where the handler was when it failed. Its last 8,000 characters are stored."),
+    "cause": TEXT.described("With `fail`: what to group the failure by, instead of the start of its reason."),
     "isolate": FLAG.described("true: the task's process died, so the task must run alone next time."),
     "declined": checked_by(DECLINED.schema, lambda value, name: Declined(DECLINED.check(value, name))).described(
         "With `release`: why the task was not run."
@@ -134,6 +135,7 @@ def _read_update(item: dict[str, Any], context: Context) -> Update:
     values["then"] = following_messages(values.get("then", ()), claim.task_id, context.queue.settings)
     values["reason"] = safe_text(values.get("reason", ""))
     values["traceback"] = storable_traceback(values.get("traceback", "")) or None
+    values["cause"] = storable_cause(values.get("cause"))
     values["step"] = read_waiting_step(values.get("step"), claim, context) if suspends else None
     return Update(**values)
 

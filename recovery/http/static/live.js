@@ -49,3 +49,8 @@ document.addEventListener("htmx:afterSwap", () => {
 document.addEventListener("htmx:afterRequest", ({ detail }) => {
   document.getElementById("offline").hidden = detail.xhr.status === 200;
 });
+
+// On a phone, the filters would fill the first screen.
+document.addEventListener("DOMContentLoaded", () => {
+  if (matchMedia("(max-width: 44rem)").matches) document.getElementById("filters")?.removeAttribute("open");
+});

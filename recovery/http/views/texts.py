@@ -12,8 +12,9 @@ from markupsafe import Markup
 
 from recovery.model.encoding.display import harmless
 from recovery.model.messages import Task
-from recovery.model.overview import BAD_END_HOURS, Concern, FailureGroup
-from recovery.model.states import PENDING, RETRYING, TASK_BAD_ENDS
+from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, WILL_EXPIRE, Concern, FailureGroup
+from recovery.model.secrets import masked
+from recovery.model.states import OPEN, PENDING, RETRYING, TASK_BAD_ENDS
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
@@ -26,7 +27,8 @@ def list_of(concern: Concern) -> str | None:
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
-        return f"/tasks?{urlencode({'queue': concern.queue, 'state': PENDING})}"
+        state = OPEN if concern.kind in (FALLING_BEHIND, WILL_EXPIRE) else PENDING
+        return f"/tasks?{urlencode({'queue': concern.queue, 'state': state})}"
     return f"/tasks?state={RETRYING}" if concern.kind == RETRYING else None
 
 
@@ -72,6 +74,7 @@ def at(seconds: float) -> str:
 def prose_and_json(value: Any, key: str) -> tuple[str, str]:
     """Split a payload or result into the text under `key`, which people read, and the rest as JSON."""
     prose = ""
+    value = masked(value)
     if isinstance(value, str) and value:
         return value, ""
     if isinstance(value, dict) and isinstance(value.get(key), str) and value[key]:

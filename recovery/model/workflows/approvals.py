@@ -11,6 +11,7 @@ from typing import Final
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.display import harmless, quoted_text
 from recovery.model.messages import Approval, Task
+from recovery.model.secrets import masked
 from recovery.model.validation import TIME_MAX, checked_seconds, is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 
@@ -60,7 +61,7 @@ def is_approval(question: Task) -> bool:
 
 def question_text(task: Task, remarks: Sequence[str]) -> str:
     """Return what the person reads. Raises InvalidEnvelope if the payload is too long for that."""
-    payload = json.dumps(task.payload, indent=2, ensure_ascii=False)
+    payload = json.dumps(masked(task.payload), indent=2, ensure_ascii=False)
     if len(payload) <= PAYLOAD_CHARACTERS_MAX:
         payload = harmless(payload)  # A code is unambiguous here: JSON doubles every backslash of a text.
     if len(payload) > PAYLOAD_CHARACTERS_MAX:

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from recovery.errors import InvalidEnvelope
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
-from recovery.model.failures import NO_TIME_LEFT
+from recovery.model.failures import NO_TIME_LEFT, storable_error
 from recovery.model.inputs.claims import Finish
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage, make_child
 from recovery.model.messages import Claim, Duration, Verdict
@@ -167,7 +167,7 @@ class EndingRepository(Repository):
             values |= {"attempts": row.attempts, "resumes": NOT_RESUMABLE}
             return GivenBack(row, available_at, text, Kind.FAILED, values)
         if row.attempts < row.max_attempts and retryable:
-            text = safe_text(text, REASON_BYTES_MAX - len(NO_TIME_LEFT)) + NO_TIME_LEFT
+            text = storable_error(text, REASON_BYTES_MAX - len(NO_TIME_LEFT)) + NO_TIME_LEFT
         return FailedForGood(row, text)
 
     def after_release(

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 import sqlalchemy as sa
 
@@ -14,29 +16,45 @@ from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX, canonical
 from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
 from recovery.model.filters import COUNTED_MAX, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
-from recovery.repositories.base import Repository
-from recovery.repositories.entries import RETRY
+from recovery.model.secrets import has_argument, stored_part
+from recovery.repositories.base import Repository, first_by
+from recovery.repositories.entries import CAUSE, RETRY
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
-from recovery.repositories.tasks.queries import as_task, stored_tasks
+from recovery.repositories.tasks.queries import as_task, decoded, stored_tasks
 from recovery.storage.backends.sql import byte_length, text_after
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
+COUNTED_PAGE: Final = 500
+"""How many errors or payloads a count reads at a time."""
+
+
+class ListedRow(StoredTaskRow):
+    """A task of a page. It has its `named_cause` only if the filter has a cause."""
+
+    named_cause: str | None
+
 
 class ListRepository(Repository):
-    """Reads pages of tasks in order of receipt. `after` is the last task of the page before."""
+    """Reads pages of tasks in order of receipt. `after` is the last task of the page before.
+
+    For a function, a cause and an argument, SQL only narrows the search. Its JSON functions would fail on a NUL.
+    """
 
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         """Return a page. A task whose lease has expired waits for a worker: it is shown as pending."""
+        cause = (sa.null() if wanted.cause is None else named_cause(self.tables)).label("named_cause")
         tasks: list[Task] = []
         while len(tasks) < limit:
-            page = [_listed(row) for row in self.fetch(StoredTaskRow, self._page(wanted, newest, limit, after))]
-            # SQL finds the function anywhere in a payload, also in an argument. Its JSON functions would fail on a NUL.
-            tasks += (task for task in page if wanted.function in (None, task.function) and _has_cause(task, wanted))
-            if len(page) < limit:
+            rows = self.fetch(ListedRow, self._page(wanted, newest, limit, after).add_columns(cause))
+            for row in rows:
+                after = _listed(row)
+                is_wanted = _fits(wanted, row.named_cause, error_of(after), after.payload)
+                if is_wanted and wanted.function in (None, after.function):
+                    tasks.append(after)
+            if len(rows) < limit:
                 break
-            after = page[-1]
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
@@ -48,20 +66,25 @@ class ListRepository(Repository):
             conditions.append(
                 sa.case((tasks.c.state == states.DONE, None), else_=retry.limit(1).scalar_subquery()).is_(None)
             )
-        errors = (tasks.c.last_error, stored_reason(self.tables)) if wanted.cause else ()
-        rows = sa.select(tasks.c.number, *errors).join_from(inbox, tasks, tasks.c.number == inbox.c.number)
-        rows = rows.where(*conditions)
-        if wanted.cause is None:
+        rows = sa.select(tasks.c.number).join_from(inbox, tasks, tasks.c.number == inbox.c.number).where(*conditions)
+        if wanted.cause is None and wanted.argument is None:
             first = rows.limit(COUNTED_MAX + 1).subquery()
             return int(self.execute(sa.select(sa.func.count()).select_from(first)).scalar_one())
-        count, remaining = 0, rows
-        while count <= COUNTED_MAX:
-            page: Any = self.execute(remaining.order_by(tasks.c.number.desc()).limit(COUNTED_MAX + 1)).all()
-            count += sum(cause_of(json.loads(reason) if reason else error) == wanted.cause for _, error, reason in page)
-            if len(page) <= COUNTED_MAX:
-                break
-            remaining = rows.where(tasks.c.number < page[-1].number)
-        return min(count, COUNTED_MAX + 1)
+        return sum(1 for _ in islice(self._fitting(wanted, rows), COUNTED_MAX + 1))
+
+    def _fitting(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
+        """Yield those of the selected tasks that have the filter's cause and argument."""
+        tasks = self.tables.tasks
+        reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
+        payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
+        rows = numbers.add_columns(named_cause(self.tables), tasks.c.last_error, reason, payload)
+        rows = rows.order_by(tasks.c.number.desc()).limit(COUNTED_PAGE)
+        page: Any = self.execute(rows).all()
+        while page:
+            for number, cause, last_error, stored, text in page:
+                if _fits(wanted, cause, json.loads(stored) if stored else last_error, decoded(text)):
+                    yield number
+            page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
         """Count the first tasks of a page, until their payloads and results have reached `bytes_max`."""
@@ -92,9 +115,10 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
         case "root":
             number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
             condition = (inbox.c.root == number) | (inbox.c.number == number)
-        case "function":
+        case "function" | "argument":
             member = f"{canonical_json(FUNCTION_KEY)}:{canonical_json(value)}"
-            condition = sa.func.replace(inbox.c.payload, member, "") != inbox.c.payload
+            part = member if name == "function" else stored_part(value)
+            condition = sa.func.replace(inbox.c.payload, part, "") != inbox.c.payload
         case "message_id":
             is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
             own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
@@ -105,9 +129,9 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition = _condition(tables, "title", value) | _condition(tables, "message_id", value)
         case "error":
             condition = _has_in_error(tables, value)
-        case "cause":  # This only narrows the search. `cause_of` decides.
+        case "cause":
             parts = [""] if value == NO_MESSAGE else value.split(AT)
-            condition = sa.and_(*(_has_in_error(tables, part) for part in parts))
+            condition = (named_cause(tables) == value) | sa.and_(*(_has_in_error(tables, part) for part in parts))
         case "text":
             in_name = "".join(map(_in_any_case, value.removesuffix("()") or value))
             condition = _condition(tables, "search", value) | _has_in_error(tables, value)
@@ -138,6 +162,15 @@ def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
     return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
 
 
+def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
+    """Select the cause that the worker has named for the last attempt of a pending or failed task, or NULL."""
+    tasks = tables.tasks
+    journal = tables.journal.alias("causes")
+    is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
+    cause = first_by(sa.select(journal.c.reason).where(*is_last), journal.c.fence.desc()).scalar_subquery()
+    return sa.case((in_state(tasks, states.PENDING, states.FAILED), cause))
+
+
 def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
     """Whether the text is in what `error_of` returns. The results of done tasks are not even read."""
     tasks = tables.tasks
@@ -152,8 +185,10 @@ def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
     )
 
 
-def _has_cause(task: Task, wanted: TaskFilter) -> bool:
-    return wanted.cause is None or cause_of(error_of(task)) == wanted.cause
+def _fits(wanted: TaskFilter, cause: str | None, error: str | None, payload: Any) -> bool:
+    if wanted.cause is not None and (cause or cause_of(error)) != wanted.cause:
+        return False
+    return wanted.argument is None or (isinstance(payload, dict) and has_argument(payload, wanted.argument))
 
 
 def _in_any_case(character: str) -> str:

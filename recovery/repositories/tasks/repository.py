@@ -220,6 +220,7 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
         state: str | None = None,
         queue: str | None = None,
         function: str | None = None,
+        argument: str | None = None,
         sender: str | None = None,
         key: str | None = None,
         root: str | None = None,
@@ -248,11 +249,15 @@ class TaskRepository(PublicRepository, FormerTaskMethods):
 
         `error` matches a substring of a task's `reason` or, while it is open, of its `last_error`, ignoring case.
         `cause` is that of a `FailureGroup`. `text` matches what `search` or `error` would, or a function's name.
+
+        `argument` matches a whole value at any depth of the payload, such as `"77"`, or only one with a certain name,
+        such as `"order=77"`. It never matches a value whose name looks like that of a secret.
         """
         wanted = task_filter(
             state=state,
             queue=queue,
             function=function,
+            argument=argument,
             sender=sender,
             key=key,
             root=root,

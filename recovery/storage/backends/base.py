@@ -29,6 +29,10 @@ LOST_AT_BEGIN: Final = "recovery_lost_at_begin"
 SERVER_SAID: Final = " The server said: "
 """In an error, this stands before the server's own words. They can name a user or a database."""
 DEPENDENT_OBJECTS: Final = "2BP01"
+NAMED_SQLITE_CONSTRAINTS: Final = tuple(
+    f"SQLITE_CONSTRAINT_{kind}" for kind in ("CHECK", "NOTNULL", "PRIMARYKEY", "UNIQUE")
+)
+"""SQLite's message for these names a constraint or columns, and no values."""
 prepared: Final[WeakSet[Dialect]] = WeakSet()
 
 
@@ -314,6 +318,21 @@ def is_database_error(error: BaseException) -> bool:
         return True
     packages = {kind.__module__.partition(".")[0] for kind in type(error).__mro__}
     return bool(packages & {"asyncpg", "psycopg", "psycopg2", "sqlite3", "pysqlite3"})
+
+
+def safe_details(error: BaseException) -> str:
+    """Describe a database error by the driver's class, its code and its constraint. Its text may quote rows."""
+    driver: Any = original(error)
+    if type(driver.__cause__).__module__.startswith("asyncpg"):
+        driver = driver.__cause__
+    state = sqlstate(driver)
+    code = f"SQLSTATE {state}" if state else getattr(driver, "sqlite_errorname", None)
+    constraint = getattr(getattr(driver, "diag", driver), "constraint_name", None)
+    if code in NAMED_SQLITE_CONSTRAINTS:
+        constraint = str(driver).partition("constraint failed: ")[2]
+    kind = None if driver is error else type(driver).__name__
+    details = ", ".join(filter(None, (kind, code, constraint and f"constraint {constraint}")))
+    return f"from a database ({details})" if details else "from a database"
 
 
 def remove_values(error: BaseException) -> None:

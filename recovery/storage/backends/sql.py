@@ -59,6 +59,19 @@ def _byte_length(element: Any, compiler: Any, **options: Any) -> str:
     return f"octet_length({text})" if compiler.dialect.name == "postgresql" else f"length(CAST({text} AS BLOB))"
 
 
+class rounded_down(FunctionElement[int]):  # noqa: N801 - a SQL function
+    """The whole part of a number that is not negative. A cast alone would round on PostgreSQL."""
+
+    type = sa.BigInteger()
+    inherit_cache = True
+
+
+@compiles(rounded_down)
+def _rounded_down(element: Any, compiler: Any, **options: Any) -> str:
+    number = compiler.process(element.clauses, **options)
+    return f"CAST(floor({number}) AS BIGINT)" if compiler.dialect.name == "postgresql" else f"CAST({number} AS INTEGER)"
+
+
 class is_any(FunctionElement[bool]):  # noqa: N801 - a SQL function
     """`column IN (subquery)`, in a form that PostgreSQL cannot turn into a join.
 

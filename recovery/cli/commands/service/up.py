@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import getpass
+import pickle
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -12,11 +15,24 @@ from recovery import migrate
 from recovery.cli.command import Options, command_of
 from recovery.cli.commands.service.serve import HOST, PORT, AllowHost, Host, LeaseSeconds, Port, ServeOptions
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.options import DATABASE, DEFAULT, Schema, TablePrefix, database_only, default_url_with_hint
+from recovery.cli.input.apps import PLACE_BYTES, Place, place_of_app
+from recovery.cli.options import (
+    DATABASE,
+    DEFAULT,
+    Schema,
+    TablePrefix,
+    app_in_environment,
+    database_only,
+    in_schema,
+    is_url_in_environment,
+    note_local_file,
+)
 from recovery.cli.up.file import enter_team
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
-from recovery.storage.settings import LEASE_SECONDS
+from recovery.errors import RecoveryError
+from recovery.storage.settings import LEASE_SECONDS, url_or_default
+from recovery.worker.pool.processes import Job, Note, Processes
 
 
 def up(
@@ -47,10 +63,12 @@ def up(
         allow_host=allow_host,
         lease_seconds=lease_seconds,
         link_for=user_name(),
-        url=database_only(default_url_with_hint() if url is None else url),
+        url=database_only(url_or_default(url)),
         table_prefix=table_prefix,
         schema=schema,
     )
+    if url is None:
+        service = _on_database_of_app(context, service)
     raise typer.Exit(_run_flags(context, service))
 
 
@@ -66,6 +84,27 @@ def _run_file(context: Any, file: str, *others: str) -> int:
     return run_team(enter_team(file, typed), user_name())
 
 
+def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
+    """Return the service on the database of the App. A child process imports it, so that workers can reload it."""
+    names = _work_options(context, service).app if context.args else None
+    flags = Place(service.url, {"table_prefix": service.table_prefix})
+    found = Note(PLACE_BYTES)
+
+    def find(name: str, _: Note) -> int:
+        with suppress(RecoveryError):  # The workers report that, and the service runs all the same.
+            found.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_in_environment())))
+        return 0
+
+    if name := (names[0] if names else app_in_environment()):
+        Processes([Job(partial(find, name))], grace_seconds=0, once=True).run()
+    place: Place = pickle.loads(found.read()) if found.read() else flags
+    if place.url == service.url and not is_url_in_environment():
+        note_local_file()
+    schema = place.settings.get("schema") if service.schema is None else service.schema
+    url = database_only(place.url_with_arguments or place.url)
+    return replace(service, url=url, table_prefix=place.settings["table_prefix"], schema=schema)
+
+
 def _run_flags(context: Any, service: ServeOptions) -> int:
     """Run the service, and the workers that the other flags describe."""
     workers: list[Member[Options]] = []
@@ -79,7 +118,8 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
             attempts_max=work.attempts_max,
             retention_seconds=work.retention_seconds,
         )
-    migrate(service.url, table_prefix=service.table_prefix)
+    with in_schema(service.schema):
+        migrate(service.url, table_prefix=service.table_prefix)
     if mistakes := service.mistakes():
         raise mistakes[0]
     # The handler is not checked: other machines rely on the service, and it may get repaired.
@@ -90,6 +130,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
 def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
     command = command_of(WorkOptions)
     shared = {"url": service.url, "table_prefix": service.table_prefix, "lease_seconds": service.lease_seconds}
+    shared["schema"] = service.schema
     parsed = command.make_context("work", list(context.args), context, default_map=shared)
     work: WorkOptions = command.callback(**parsed.params)
     for error in work.usage_errors():

@@ -1,0 +1,52 @@
+"""Arguments that look like secrets, which people are not shown and cannot search for (clause 8.21)."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final
+
+from recovery.model.encoding.canonical import canonical_json
+from recovery.model.messages import FUNCTION_KEY
+
+MASK: Final = "***"
+SECRET_NAME: Final = re.compile(
+    r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|(api|access|private|signing).?key|authorization|credential",
+    re.IGNORECASE,
+)
+NAMED_VALUE: Final = re.compile(r"(?P<name>[\w-]+)=(?P<value>.+)")
+
+
+def masked(value: Any) -> Any:
+    """Return a JSON value with `MASK` for everything whose name looks like that of a secret, at any depth."""
+    if isinstance(value, dict):
+        return {name: MASK if _is_secret(name, item) else masked(item) for name, item in value.items()}
+    return list(map(masked, value)) if isinstance(value, list) else value
+
+
+def _is_secret(name: object, value: object) -> bool:
+    is_count = type(value) is int and "tokens" in str(name).lower()  # Such as `max_tokens`.
+    return SECRET_NAME.search(str(name)) is not None and not (is_count or value is None or isinstance(value, bool))
+
+
+def has_argument(payload: Any, wanted: str) -> bool:
+    """Whether a payload has this value at any depth, and not as a secret. `NAME=VALUE` also gives its name."""
+    named = NAMED_VALUE.fullmatch(wanted)
+    pending: list[tuple[str | None, Any]] = [(None, payload)]
+    while pending:
+        name, value = pending.pop()
+        if isinstance(value, dict):
+            pending += (item for item in value.items() if item[0] != FUNCTION_KEY and not _is_secret(*item))
+        elif isinstance(value, list):
+            pending += ((name, item) for item in value)
+        else:
+            text = value if isinstance(value, str) else json.dumps(value)
+            if text == wanted or (named is not None and named.group("name", "value") == (name, text)):
+                return True
+    return False
+
+
+def stored_part(wanted: str) -> str:
+    """Return a text that is in the stored JSON of every payload that has this argument."""
+    named = NAMED_VALUE.fullmatch(wanted)
+    return canonical_json(wanted if named is None else named["value"])[1:-1]

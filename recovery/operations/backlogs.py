@@ -1,0 +1,192 @@
+"""Queues and keys that keep falling behind, or whose tasks will expire (clause 8.14)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import sqlalchemy as sa
+
+from recovery.model import overview as kinds
+from recovery.model import states
+from recovery.model.durations import ago
+from recovery.model.messages import QueueStatus, WorkerStatus
+from recovery.model.overview import Concern
+from recovery.model.queue_limits import Pace
+from recovery.model.suggestions import suggested, suggested_app
+from recovery.model.workload import busy_text, slots_of
+from recovery.operations.growth import STEP_SECONDS, STEPS, History
+from recovery.operations.sampling import Sample, complete_sample, first_due_at, is_work, waiting_since
+from recovery.operations.workload import MINUTE, WorkloadRepository
+from recovery.repositories.base import Repository, first_by
+from recovery.repositories.tasks.lists import function_name
+from recovery.storage.backends.sql import rounded_down
+from recovery.storage.schema import in_state
+
+BEHIND_SECONDS: Final = 120
+BEHIND_TASKS_MIN: Final = 10
+SLOTS_FACTOR_MAX: Final = 10
+
+
+class Backlog(NamedTuple):
+    """The tasks that are due in a queue or, with `key`, those that wait for one key."""
+
+    size: int
+    oldest_at: float
+    key: str | None = None
+    first_number: int | None = None
+
+
+class Backlogs(Repository):
+    """Reads the history of a backlog only if a task has waited for a minute."""
+
+    def __init__(self, workload: WorkloadRepository) -> None:
+        super().__init__(workload.unit)
+        self._workload = workload
+        self.now = workload.now
+
+    def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+        """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
+        largest_key = None
+        whole = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
+        if status.blocked > status.event_waits and (lines := self._lines(status.queue)):
+            blocked, largest_key = lines
+            whole = Backlog(whole.size + blocked.size, min(whole.oldest_at, blocked.oldest_at))
+        backlogs = [whole]
+        if largest_key is not None:
+            backlogs.insert(0 if 2 * largest_key.size > whole.size else 1, largest_key)
+        for backlog in backlogs:
+            if backlog.size and (problem := self._problem(status, backlog)):
+                kind, count, sentence, factor = problem
+                cause, command = self._cause(status, backlog, largest_key, workers, factor)
+                yield Concern(kind, count, f"{sentence}. {cause[0].upper()}{cause[1:]}", command, status.queue)
+                return
+
+    def _lines(self, queue: str) -> tuple[Backlog, Backlog] | None:
+        """Return all due tasks that wait for their key, and those of the key with the most."""
+        tasks = self.tables.tasks
+        size = sa.func.count()
+        oldest_at = sa.func.min(tasks.c.available_at)
+        of_all = (sa.func.sum(size).over(), sa.func.min(oldest_at).over())
+        lines = sa.select(*of_all, size, oldest_at, tasks.c.key, sa.func.min(tasks.c.number))
+        lines = lines.where(self._is_blocked(queue, None)).group_by(tasks.c.key)
+        row: Any = self.execute(first_by(lines, size.desc(), tasks.c.key)).first()
+        return None if row is None else (Backlog(int(row[0]), row[1]), Backlog(*row[2:]))
+
+    def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
+        """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
+        waited = self.now - backlog.oldest_at
+        history = self._history(status.queue, backlog) if waited >= MINUTE else History()
+        limit = status.limit
+        rates = [] if limit is None or limit.rate is None else [1 / Pace.of(limit.rate).interval_seconds]
+        if waited >= MINUTE:
+            # The running tasks may end at once, and workers may just have been added.
+            running = status.running if backlog.key is None else min(1, status.running)
+            rates.append(max(history.start_rate(max(MINUTE, waited / 2), running), history.start_rate(MINUTE)))
+        waiting = f"{backlog.size} waiting in {status.queue!r}"
+        if backlog.key is not None:
+            waiting += f" for the key {backlog.key!r}"
+        rate = min(filter(None, rates), default=0)
+        if rate and (count := self._expiring(status.queue, backlog, rate)):
+            sentence = f"About {count} of the {waiting} will expire at {_per_minute(rate)} a minute"
+            return kinds.WILL_EXPIRE, count, sentence, backlog.size / max(1, backlog.size - count)
+        if backlog.size < BEHIND_TASKS_MIN or waited < BEHIND_SECONDS or (growth := history.growth()) is None:
+            return None
+        about = "about " if history.is_estimate else ""
+        flows = f"{about}{_per_minute(growth.arrival_rate)} arrive and {_per_minute(growth.start_rate)} start a minute"
+        sentence = f"{waiting}, for up to {ago(waited)}, and it keeps falling behind: {flows}"
+        factor = growth.arrival_rate / growth.start_rate if growth.start_rate else SLOTS_FACTOR_MAX
+        return kinds.FALLING_BEHIND, backlog.size, sentence, factor
+
+    def _is_blocked(self, queue: str, key: str | None) -> sa.ColumnElement[bool]:
+        """Whether a task is due, but waits for this key, or for any."""
+        tasks = self.tables.tasks
+        has_key = tasks.c.key.is_not(None) if key is None else tasks.c.key == key
+        return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & has_key & (tasks.c.available_at <= self.now)
+
+    def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
+        """Return conditions that together choose the tasks of a backlog. Each has an index."""
+        tasks = self.tables.tasks
+        is_claimable = in_state(tasks, states.PENDING) & (tasks.c.queue == queue) & (tasks.c.available_at <= self.now)
+        return [self._is_blocked(queue, key), *([is_claimable] if key is None else [])]
+
+    def _history(self, queue: str, backlog: Backlog) -> History:
+        """Count the waiting tasks exactly, and those that have left the backlog from a sample."""
+        tasks = self.tables.tasks
+        history = History()
+        for is_waiting in self._waiting(queue, backlog.key):
+            self._add(history, complete_sample(tasks, is_waiting), sa.cast(sa.null(), sa.Double), sa.true())
+        left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
+        is_claimable = (tasks.c.state == states.PENDING) & (tasks.c.available_at <= self.now)
+        has_left = (left_at > self.now - STEPS * STEP_SECONDS) & ~is_claimable & is_work(tasks)
+        is_member = tasks.c.queue.concat("") == queue
+        if backlog.key is not None:
+            is_member &= tasks.c.key.concat("") == backlog.key
+        for sample in self._workload.samples(below=backlog.first_number):
+            self._add(history, sample, left_at, is_member & has_left)
+        return history
+
+    def _add(
+        self, history: History, sample: Sample, left_at: sa.ColumnElement[Any], condition: sa.ColumnElement[bool]
+    ) -> None:
+        arrival_age = rounded_down((self.now - first_due_at(self.tables)) / STEP_SECONDS).label("arrival_age")
+        start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
+        rows = sample.restrict(sa.select(arrival_age, start_age).where(condition)).subquery().c
+        counts = sa.select(sa.func.sum(rows.weight), rows.arrival_age, rows.start_age)
+        groups: Any = self.execute(counts.group_by(rows.arrival_age, rows.start_age))
+        for count, *ages in groups:
+            history.add(count, *ages)
+            history.is_estimate |= sample.is_estimate
+
+    def _expiring(self, queue: str, backlog: Backlog, rate: float) -> int:
+        """Estimate how many tasks of a backlog will expire if so many start each second, in order."""
+        tasks = self.tables.tasks
+        in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in self._waiting(queue, backlog.key)]
+        is_at_risk = tasks.c.deadline + 0 < self.now + backlog.size / rate
+        if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
+            return 0
+        columns = (tasks.c.priority, waiting_since(tasks).label("since"), tasks.c.number, tasks.c.deadline)
+        rows = sa.union_all(*(sa.select(*columns).where(part) for part in in_time)).subquery().c
+        order = (rows.priority.desc(), rows.since, rows.number) if backlog.key is None else (rows.number,)
+        place = sa.func.row_number().over(order_by=order)
+        excess = sa.select((place - 1 - rate * (rows.deadline - self.now)).label("excess")).subquery().c.excess
+        # A task that expires needs no start, so not every task that is too far back expires.
+        row: Any = self.execute(sa.select(sa.func.count(), sa.func.max(excess)).where(excess > 0)).one()
+        return int(min(row[0], math.ceil(row[1] or 0)))
+
+    def _cause(
+        self,
+        status: QueueStatus,
+        backlog: Backlog,
+        largest_key: Backlog | None,
+        workers: Sequence[WorkerStatus],
+        factor: float,
+    ) -> tuple[str, str]:
+        """Say what holds a backlog back, and what would help. It needs `factor` times its present speed."""
+        largest = ""
+        if largest_key is not None and backlog is not largest_key:
+            largest = f". The largest key is {largest_key.key!r}, with {largest_key.size}"
+        if status.limit is not None and status.limit.reason is not None:
+            return status.limit.reason + largest, suggested("limit", status.queue)
+        if largest_key is not None and (backlog is largest_key or not status.waiting):
+            command = suggested("list", state=states.OPEN, queue=status.queue, key=largest_key.key)
+            return f"tasks with the same key run one at a time, so more slots do not help{largest}", command
+        slots = slots_of(status.queue, workers)
+        more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
+        busy = f"{status.running} are running" if slots is None else busy_text(slots)
+        return f"{busy}; add slots or workers{largest}", self.worker_command(status.queue, more)
+
+    def worker_command(self, queue: str, slots: int | None = None) -> str:
+        """Return a command that starts a worker: with `--app` if the next task names a function, else `--handler`."""
+        tasks = self.tables.tasks
+        waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
+        first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)
+        code = {"app": suggested_app() or "MODULE:APP"}
+        if not (suggested_app() or self.execute(first).scalar()):
+            code = {"handler": "MODULE:FUNCTION"}
+        return suggested("work", queue=queue, slots=None if slots is None else str(slots), **code)
+
+
+def _per_minute(rate: float) -> str:
+    return f"{MINUTE * rate:.0f}" if MINUTE * rate >= 10 else f"{MINUTE * rate:.2g}"

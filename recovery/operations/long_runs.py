@@ -1,0 +1,113 @@
+"""Running tasks that seem to hang, because they have shown no progress for far longer than usual (clause 8.14)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any, Final
+
+import sqlalchemy as sa
+
+from recovery.model import overview as kinds
+from recovery.model import states
+from recovery.model.durations import ago, span
+from recovery.model.messages import Task
+from recovery.model.overview import EXAMPLES_MAX, Concern
+from recovery.model.suggestions import suggested
+from recovery.operations.workload import HOUR, Runs, WorkloadRepository
+from recovery.repositories.base import Repository
+from recovery.repositories.tasks.lists import function_name, has_state
+from recovery.storage.schema import is_running
+
+LONG_SECONDS_MIN: Final = 60
+USUAL_RUNS_MIN: Final = 5
+MEDIAN_FACTOR: Final = 10
+P95_FACTOR: Final = 3
+LONGEST_FACTOR: Final = 2
+SEARCHED_TASKS_MAX: Final = 1_000_000
+"""Among how many of the newest tasks the long runs of a rare function are looked for."""
+
+
+class LongRuns(Repository):
+    """Reads the usual run times only if a task has shown no progress for a minute."""
+
+    def __init__(self, workload: WorkloadRepository) -> None:
+        super().__init__(workload.unit)
+        self._workload = workload
+        self.now = workload.now
+
+    def concerns(self) -> Iterator[Concern]:
+        """Yield the tasks of each function, or else queue, that seem to hang."""
+        tasks = self.tables.tasks
+        for rows, usually in self._hung(is_running(tasks) & has_state(tasks, states.RUNNING)):
+            sentence = f"{len(rows)} running for {'up to ' if rows[1:] else ''}{self._how_long(rows[0])}, but {usually}"
+            task_ids = tuple(row.task_id for row in rows[:EXAMPLES_MAX])
+            yield Concern(kinds.RUNNING_LONG, len(rows), sentence, suggested("show", task_ids[0][:12]), None, task_ids)
+
+    def problem_of(self, task: Task) -> str | None:
+        """Say for how long a running task has run and what is usual, if it seems to hang."""
+        inbox = self.tables.inbox
+        number = sa.select(inbox.c.number).where(inbox.c.task_id == task.task_id).correlate(None).scalar_subquery()
+        for rows, usually in self._hung(self.tables.tasks.c.number == number):
+            return f"it has run for {self._how_long(rows[0])}, but {usually}"
+        return None
+
+    def _how_long(self, row: Any) -> str:
+        since_progress = " since the last progress" if row.active_at > row.claimed_at else ""
+        return ago(self.now - row.active_at) + since_progress
+
+    def _hung(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
+        """Yield the hung tasks of each function, the longest first, with a clause that says what is usual."""
+        silent = defaultdict(list)
+        for row in self._silent(condition):
+            silent[row.queue, row.function].append(row)
+        usual = self._workload.usual_runs(sorted({queue for queue, _ in silent})) if silent else {}
+        for (queue, function), rows in silent.items():
+            runs = usual.get((queue, function), Runs())
+            if len(runs.seconds) < USUAL_RUNS_MIN and self.now - rows[0].active_at > HOUR:
+                runs = self._long_runs(queue, function)
+            limit = _unusual_seconds(runs)
+            if hung := [row for row in rows if self.now - row.active_at > limit]:
+                yield hung, _usually(queue, function, runs)
+
+    def _silent(self, condition: sa.ColumnElement[bool]) -> list[Any]:
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        logs = self.tables.logs
+        task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).label("task_id")
+        report = sa.select(logs.c.reported_at).where(
+            logs.c.number == tasks.c.number, logs.c.reported_at > tasks.c.claimed_at
+        )
+        active_at = sa.func.coalesce(report.scalar_subquery(), tasks.c.claimed_at).label("active_at")
+        running = sa.select(task_id, tasks.c.queue, tasks.c.claimed_at, active_at, function_name(self.tables))
+        rows = self.execute(running.where(condition, active_at <= self.now - LONG_SECONDS_MIN))
+        return sorted(rows, key=lambda row: (row.active_at, row.task_id))
+
+    def _long_runs(self, queue: str, function: str | None) -> Runs:
+        """A sample misses a nightly function. Search for runs that are long enough to make an hour usual."""
+        tasks = self.tables.tasks
+        seconds = tasks.c.ended_at - tasks.c.claimed_at
+        is_long = (tasks.c.state == states.DONE) & (tasks.c.queue == queue) & (seconds > HOUR / MEDIAN_FACTOR)
+        is_wanted = sa.case((is_long, function_name(self.tables).is_not_distinct_from(function)), else_=sa.false())
+        newest = sa.select(seconds.label("seconds"), is_wanted.label("is_wanted")).order_by(tasks.c.number.desc())
+        rows = newest.limit(SEARCHED_TASKS_MAX).subquery().c
+        runs = sa.select(rows.seconds).where(rows.is_wanted).limit(USUAL_RUNS_MIN)
+        return Runs(seconds=list(self.execute(runs).scalars()))
+
+
+def _unusual_seconds(runs: Runs) -> float:
+    """Return the time beyond which a run is unusual."""
+    if len(runs.seconds) < USUAL_RUNS_MIN:
+        return HOUR
+    return max(
+        MEDIAN_FACTOR * (runs.percentile(50) or 0),
+        P95_FACTOR * (runs.percentile(95) or 0),
+        min(LONGEST_FACTOR * max(runs.seconds), HOUR),  # One run that hung must not hide the next for long.
+    )
+
+
+def _usually(queue: str, function: str | None, runs: Runs) -> str:
+    subject = f"{function}()" if function else f"a task of {queue!r}"
+    if len(runs.seconds) < USUAL_RUNS_MIN:
+        return f"{subject} is not known to take that long"
+    return f"{subject} usually takes {span(runs.percentile(50) or 0)}"

@@ -1,0 +1,52 @@
+"""Every command that opens a queue's tables can use the database of an App (4.32)."""
+
+import json
+
+import pytest
+
+from recovery.cli.app import FUNCTIONS, OWN_TABLES, load_command
+
+SHOP = """
+import recovery
+
+print("Importing the shop")
+app = recovery.App(url={url!r}, table_prefix="shop_", principal="shop")
+
+@app.task
+def invoice(order):
+    return order
+"""
+
+
+@pytest.fixture
+def run(command, database_url):
+    """Runs a command that is not told the URL."""
+    (command.folder / "shop.py").write_text(SHOP.format(url=database_url))
+    command.environment["RECOVERY_URL"] = ""
+
+    def run(*arguments, **environment):
+        output, errors = (process := command.start(*arguments, **environment)).communicate(timeout=120)
+        assert process.returncode == 0, errors
+        return output
+
+    return run
+
+
+def test_4_32_each_command_with_a_url_takes_an_app():
+    for name in set(FUNCTIONS) - {"up", *OWN_TABLES}:  # `up` passes it on to its workers.
+        command = load_command(name)
+        for leaf in getattr(command, "commands", {name: command}).values():
+            flags = {flag for parameter in leaf.params for flag in parameter.opts}
+            assert "--app" in flags or "--url" not in flags, leaf.name
+
+
+def test_4_32_commands_use_the_database_of_the_app(run):
+    run("migrate", "--app", "shop:app")
+    run("send", "--app", "shop:app", "--as", "ann", "--payload", '{"recovery:function": "invoice", "order": 7}')
+    assert "recovery work --queue default --app shop:app\n" in run("status", "--app", "shop:app")
+    run("work", "--drain", RECOVERY_APP="shop:app")
+    assert json.loads(run("list", "--json", RECOVERY_APP="shop:app"))["result"] == 7
+
+
+def test_4_32_a_url_that_is_typed_wins_over_the_variable(run, database_url):
+    assert "There are no tasks." in run("status", "--url", database_url, RECOVERY_APP="missing:app")
