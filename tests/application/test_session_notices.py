@@ -119,15 +119,16 @@ def test_9_12_an_engine_that_prepares_every_statement(queue, database_url, count
 
 
 @each_driver
-def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_url, monkeypatch, driver):
+@pytest.mark.parametrize("kind", [asyncio.CancelledError, TimeoutError])
+def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_url, monkeypatch, driver, kind):
     def interrupt(*_):
-        raise asyncio.CancelledError
+        raise kind
 
     def scenario(session):
         queue.on(session).send("mail", {})
         with monkeypatch.context() as patch:
             patch.setattr("recovery.storage.backends.postgresql.notices._run_in_autocommit", interrupt)
-            with pytest.raises(asyncio.CancelledError):
+            with pytest.raises(kind):
                 session.commit()
         session.rollback()
         queue.on(session).send("mail", {})
