@@ -36,7 +36,7 @@ from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, Wor
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
-from recovery.repositories.entries import RESOLVE, RETRY
+from recovery.repositories.entries import RESOLVE, RETRY, TASK, Kind
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import function_name, has_state
 from recovery.repositories.tasks.put_off import is_put_off, of_last_attempt
@@ -214,17 +214,14 @@ class _Survey(Repository):
 
     def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
         """Return a concern for each function whose tasks a pause holds back. Those in their backoff are held too."""
-        tasks = self.tables.tasks
-        is_held = is_put_off(self.tables, Declined.PAUSED)
         if not any(status.waiting or status.later for status in queues):
             return {}
-        held = sa.select(tasks.c.queue, function_name(self.tables), tasks.c.available_at).where(is_held).subquery().c
-        trials = sa.select(held.queue, held.function, sa.func.min(held.available_at))
-        trials = trials.group_by(held.queue, held.function).order_by(held.queue, held.function)
-        rows: Any = self.execute(trials).all()
-        return {(queue, function): self._held(queue, function, trial_at, is_held) for queue, function, trial_at in rows}
+        is_held = is_put_off(self.tables, Declined.PAUSED)
+        subjects = sa.select(self.tables.tasks.c.queue, function_name(self.tables)).where(is_held).distinct()
+        rows: Any = self.execute(subjects).all()
+        return {(queue, function): self._held(queue, function, is_held) for queue, function in sorted(rows, key=str)}
 
-    def _held(self, queue: str, function: str | None, trial_at: float, is_held: sa.ColumnElement[bool]) -> Concern:
+    def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool]) -> Concern:
         tasks = self.tables.tasks
         is_member = self._is_of((queue, function))
         is_retrying = has_state(tasks, states.RETRYING) & is_member
@@ -233,10 +230,27 @@ class _Survey(Repository):
         # A task that has not run has only the worker's reason for the pause.
         groups = FailureGroups(self.unit).largest(states.RETRYING, is_retrying, self._count(is_retrying))
         error = groups[0].error if groups else rows.error
-        trial = f"in {ago(trial_at - self.now)}" if trial_at > self.now else "due"
+        seconds = self._trial_at(is_member, is_held) - self.now
+        trial = f"in {ago(seconds)}" if seconds >= 1 else "due"
         held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
         sentence = f"{held}, next trial {trial}: {short_error(error)}"
         return Concern(Declined.PAUSED.value, rows.total, sentence, suggested("unpause", queue), queue, rows.task_ids)
+
+    def _trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
+        """The next trial is the first task to return of those that were put off since the last retry has run."""
+        tasks = self.tables.tasks
+        journal = self.tables.journal
+        is_failure = (
+            journal.c.number == tasks.c.number,
+            journal.c.subject == TASK,
+            journal.c.kind == Kind.FAILED.value,
+        )
+        failed_at = sa.select(sa.func.max(journal.c.claimed_at)).where(*is_failure).scalar_subquery()
+        was_retried = in_state(tasks, states.PENDING) & (tasks.c.attempts > 1) & is_member
+        retried_at = self.execute(sa.select(sa.func.max(failed_at)).where(was_retried)).scalar() or 0.0
+        returns_at = sa.func.min(tasks.c.available_at)
+        first = sa.func.coalesce(returns_at.filter(tasks.c.claimed_at >= retried_at), returns_at, self.now)
+        return float(self.execute(sa.select(first).where(is_held, is_member)).scalar_one())
 
     def _is_of(self, subject: Subject) -> sa.ColumnElement[bool]:
         queue, function = subject

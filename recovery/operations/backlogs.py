@@ -171,7 +171,10 @@ class Backlogs(Repository):
             return status.limit.reason + largest, suggested("limit", status.queue)
         if largest_key is not None and (backlog is largest_key or not status.waiting):
             command = suggested("list", state=states.OPEN, queue=status.queue, key=largest_key.key)
-            return f"tasks with the same key run one at a time, so more slots do not help{largest}", command
+            others = ""
+            if status.waiting >= BEHIND_TASKS_MIN:
+                others = f". {status.waiting} other tasks wait for a slot; add slots, or make the queue fair"
+            return f"tasks with the same key run one at a time{largest}{others}", command
         slots = slots_of(status.queue, workers)
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
         busy = f"{status.running} are running" if slots is None else busy_text(slots)
