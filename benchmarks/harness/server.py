@@ -30,8 +30,11 @@ PROCESSES = sa.text(
     " UNION SELECT split_part(pg_read_file('postmaster.pid'), E'\\n', 1)::int) AS server"
 )
 FREE_CONNECTIONS = sa.text(
-    "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int"
-    " - sum(numbackends)::int FROM pg_stat_database"
+    "SELECT least("
+    " current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int"
+    " - (SELECT sum(numbackends)::int FROM pg_stat_database),"
+    " (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user AND NOT rolsuper),"
+    " (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))"
 )
 STATEMENTS = sa.text(
     "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements JOIN pg_database ON dbid = pg_database.oid"

@@ -36,7 +36,12 @@ def sender(url):
 
 def worker_app(url, autocommit):
     """Autocommit is not the default, but saves the round trips of BEGIN and COMMIT."""
-    connector = procrastinate.PsycopgConnector(conninfo=url, kwargs={"autocommit": autocommit}, **POOL)
+
+    async def configure(connection):
+        if autocommit:
+            await connection.set_autocommit(True)
+
+    connector = procrastinate.PsycopgConnector(conninfo=url, configure=configure, **POOL)
     return procrastinate.App(connector=connector)
 
 

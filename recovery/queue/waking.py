@@ -75,7 +75,8 @@ def _look(
     def look(connection: sa.Connection) -> dict[str, Outlook]:
         return method(ReadinessRepository(Unit(connection, settings)), keys)
 
-    if listening is None or transactions.stand_in is not None:
+    # The application's engine may have listeners that prepare each transaction, as with SET LOCAL.
+    if listening is None or transactions.stand_in is not None or not transactions.owns_engine:
         return transactions.read(look, by_index=True)
     return look(listening)
 

@@ -39,7 +39,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
     if database.is_sqlite:
         return
     most = max(sizes.workers)
-    connections = max(most, CONNECTIONS_PER_PROCESS * PROCESSES_MAX)
+    connections = max(most, CONNECTIONS_PER_PROCESS * min(most, PROCESSES_MAX))
     server.require_connections(database, connections, "Ask for fewer with --workers, or use --embedded.")
     further_rounds = [] if sizes.has_rounds else [most] * (ROUNDS_MIN - 1)
     for turn, workers in enumerate([*sorted(sizes.workers), *further_rounds], sizes.round):
