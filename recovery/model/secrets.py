@@ -11,10 +11,13 @@ from recovery.model.messages import FUNCTION_KEY
 
 MASK: Final = "***"
 SECRET_NAME: Final = re.compile(
-    r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|(api|access|private|signing).?key|authorization|credential",
+    r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|(api|access|private|signing).?key|credential"
+    r"|authorization|(^|_)(pass|auth)$",
     re.IGNORECASE,
 )
-NAMED_VALUE: Final = re.compile(r"(?P<name>[\w-]+)=(?P<value>.+)")
+MEMBER_NAME: Final = re.compile(r'"(?P<name>[^"]*)": ?')
+NAMED_VALUE: Final = re.compile(r'(?P<name>[\w-]+)="?(?P<value>.+?)"?')
+"""The quotes are those with which lists print a string."""
 
 
 def masked(value: Any) -> Any:
@@ -22,6 +25,14 @@ def masked(value: Any) -> Any:
     if isinstance(value, dict):
         return {name: MASK if _is_secret(name, item) else masked(item) for name, item in value.items()}
     return list(map(masked, value)) if isinstance(value, list) else value
+
+
+def masked_start(text: str) -> str:
+    """Return the start of a JSON text. It may be cut anywhere, so it ends at the first secret."""
+    for member in MEMBER_NAME.finditer(text):
+        if SECRET_NAME.search(member["name"]):
+            return f'{text[: member.end()]}"{MASK}"…'
+    return text
 
 
 def _is_secret(name: object, value: object) -> bool:

@@ -217,7 +217,9 @@ class _Survey(Repository):
         if not any(status.waiting or status.later for status in queues):
             return {}
         is_held = is_put_off(self.tables, Declined.PAUSED)
-        subjects = sa.select(self.tables.tasks.c.queue, function_name(self.tables)).where(is_held).distinct()
+        tasks = self.tables.tasks
+        is_still_held = (tasks.c.available_at + 0 > self.now) & is_held  # After `unpause`, all are claimable.
+        subjects = sa.select(tasks.c.queue, function_name(self.tables)).where(is_still_held).distinct()
         rows: Any = self.execute(subjects).all()
         return {(queue, function): self._held(queue, function, is_held) for queue, function in sorted(rows, key=str)}
 
@@ -233,7 +235,8 @@ class _Survey(Repository):
         seconds = self._trial_at(is_member, is_held) - self.now
         trial = f"in {ago(seconds)}" if seconds >= 1 else "due"
         held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
-        sentence = f"{held}, next trial {trial}: {short_error(error)}"
+        share = f". {'About ' * groups[0].is_estimate}{groups[0].count} of them" if groups[1:] else ""
+        sentence = f"{held}, next trial {trial}{share}: {short_error(error)}"
         return Concern(Declined.PAUSED.value, rows.total, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
     def _trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
@@ -294,20 +297,22 @@ class _Survey(Repository):
         for state, verb in BAD_ENDS.items():
             command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
             yield from self._grouped(state, is_news, f"{verb} in the last {BAD_END_HOURS} hours", command)
-        is_retried = sa.and_(is_wanted, *(~self._is_of(subject) for subject in held))
-        if self._are_many_retries(is_retried):
-            command = suggested("list", state=states.RETRYING)
-            yield from self._grouped(states.RETRYING, is_retried, "will be tried again after an error", command)
+        left_out = {*held, *self._with_few_retries(is_wanted)}
+        is_retried = sa.and_(is_wanted, *(~self._is_of(subject) for subject in left_out))
+        command = suggested("list", state=states.RETRYING)
+        yield from self._grouped(states.RETRYING, is_retried, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
 
-    def _are_many_retries(self, is_wanted: sa.ColumnElement[bool]) -> bool:
-        """Whether any function has more than a few retries among many successes."""
+    def _with_few_retries(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Subject]:
+        """Yield the functions that have only a few retries among many successes."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
         subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
         counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
         done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
-        return any(SUCCESSES_PER_RETRY * count > done.get((queue, function), 0) for queue, function, count in counts)
+        for queue, function, count in counts:
+            if SUCCESSES_PER_RETRY * count <= done.get((queue, function), 0):
+                yield queue, function
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
         """Yield the failures of one state. The error in the sentence is that of their largest group."""

@@ -17,7 +17,7 @@ from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import suggested, suggested_app
 from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import STEP_SECONDS, STEPS, History
-from recovery.operations.sampling import Sample, complete_sample, first_due_at, is_work, waiting_since
+from recovery.operations.sampling import Sample, complete_sample, first_claimed_at, is_work, waiting_since
 from recovery.operations.workload import MINUTE, WorkloadRepository
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.tasks.lists import function_name
@@ -26,6 +26,7 @@ from recovery.storage.schema import in_state
 
 BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
+RECENT_SECONDS: Final = 900
 SLOTS_FACTOR_MAX: Final = 10
 
 
@@ -48,14 +49,15 @@ class Backlogs(Repository):
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
         """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
-        largest_key = None
         whole = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
+        keys = []
         if status.blocked > status.event_waits and (lines := self._lines(status.queue)):
-            blocked, largest_key = lines
+            blocked, *keys = lines
             whole = Backlog(whole.size + blocked.size, min(whole.oldest_at, blocked.oldest_at))
-        backlogs = [whole]
-        if largest_key is not None:
-            backlogs.insert(0 if 2 * largest_key.size > whole.size else 1, largest_key)
+        largest_key = keys[0] if keys else None
+        backlogs = [whole, *keys]
+        if largest_key is not None and 2 * largest_key.size > whole.size:
+            backlogs = [*keys, whole]
         for backlog in backlogs:
             if backlog.size and (problem := self._problem(status, backlog)):
                 kind, count, sentence, factor = problem
@@ -63,16 +65,20 @@ class Backlogs(Repository):
                 yield Concern(kind, count, f"{sentence}. {cause[0].upper()}{cause[1:]}", command, status.queue)
                 return
 
-    def _lines(self, queue: str) -> tuple[Backlog, Backlog] | None:
-        """Return all due tasks that wait for their key, and those of the key with the most."""
+    def _lines(self, queue: str) -> list[Backlog]:
+        """Return all due tasks that wait for their key, those of the largest key, and those of the busiest lately."""
         tasks = self.tables.tasks
         size = sa.func.count()
         oldest_at = sa.func.min(tasks.c.available_at)
         of_all = (sa.func.sum(size).over(), sa.func.min(oldest_at).over())
         lines = sa.select(*of_all, size, oldest_at, tasks.c.key, sa.func.min(tasks.c.number))
         lines = lines.where(self._is_blocked(queue, None)).group_by(tasks.c.key)
-        row: Any = self.execute(first_by(lines, size.desc(), tasks.c.key)).first()
-        return None if row is None else (Backlog(int(row[0]), row[1]), Backlog(*row[2:]))
+        recent_size = size.filter(tasks.c.available_at > self.now - RECENT_SECONDS)
+        orders = (size.desc(), recent_size.desc())
+        rows: Any = [row for order in orders for row in self.execute(first_by(lines, order, tasks.c.key))]
+        if not rows:
+            return []
+        return [Backlog(int(rows[0][0]), rows[0][1]), *dict.fromkeys(Backlog(*row[2:]) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
@@ -112,25 +118,37 @@ class Backlogs(Repository):
         return [self._is_blocked(queue, key), *([is_claimable] if key is None else [])]
 
     def _history(self, queue: str, backlog: Backlog) -> History:
-        """Count the waiting tasks exactly, and those that have left the backlog from a sample."""
+        """Count the waiting tasks exactly, and the waits that are over from a sample.
+
+        Of a task that has run several times, the first wait and the last one count, but not its sleep in between.
+        """
         tasks = self.tables.tasks
         history = History()
+        since = waiting_since(tasks)
         for is_waiting in self._waiting(queue, backlog.key):
-            self._add(history, complete_sample(tasks, is_waiting), sa.cast(sa.null(), sa.Double), sa.true())
-        left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
-        is_claimable = (tasks.c.state == states.PENDING) & (tasks.c.available_at <= self.now)
-        has_left = (left_at > self.now - STEPS * STEP_SECONDS) & ~is_claimable & is_work(tasks)
-        is_member = tasks.c.queue.concat("") == queue
+            self._add(history, complete_sample(tasks, is_waiting), since, sa.cast(sa.null(), sa.Double), sa.true())
+        is_member = (tasks.c.queue.concat("") == queue) & is_work(tasks)
         if backlog.key is not None:
             is_member &= tasks.c.key.concat("") == backlog.key
+        earliest = self.now - STEPS * STEP_SECONDS
+        left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
+        has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
+        first_claim = first_claimed_at(self.tables)
+        has_waited_before = is_member & (tasks.c.available_at > tasks.c.received_at) & (first_claim > earliest)
         for sample in self._workload.samples(below=backlog.first_number):
-            self._add(history, sample, left_at, is_member & has_left)
+            self._add(history, sample, since, left_at, has_left)
+            self._add(history, sample, tasks.c.received_at, first_claim, has_waited_before)
         return history
 
     def _add(
-        self, history: History, sample: Sample, left_at: sa.ColumnElement[Any], condition: sa.ColumnElement[bool]
+        self,
+        history: History,
+        sample: Sample,
+        since: sa.ColumnElement[Any],
+        left_at: sa.ColumnElement[Any],
+        condition: sa.ColumnElement[bool],
     ) -> None:
-        arrival_age = rounded_down((self.now - first_due_at(self.tables)) / STEP_SECONDS).label("arrival_age")
+        arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
         rows = sample.restrict(sa.select(arrival_age, start_age).where(condition)).subquery().c
         counts = sa.select(sa.func.sum(rows.weight), rows.arrival_age, rows.start_age)
@@ -146,10 +164,11 @@ class Backlogs(Repository):
         is_at_risk = tasks.c.deadline + 0 < self.now + backlog.size / rate
         if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
             return 0
-        columns = (tasks.c.priority, waiting_since(tasks).label("since"), tasks.c.number, tasks.c.deadline)
+        line = sa.case((tasks.c.state == states.BLOCKED, tasks.c.key)).label("line")  # The claimable ones have none.
+        columns = (line, tasks.c.priority, tasks.c.available_at, tasks.c.number, tasks.c.deadline)
         rows = sa.union_all(*(sa.select(*columns).where(part) for part in in_time)).subquery().c
-        order = (rows.priority.desc(), rows.since, rows.number) if backlog.key is None else (rows.number,)
-        place = sa.func.row_number().over(order_by=order)
+        order = (rows.priority.desc(), rows.available_at, rows.number) if backlog.key is None else (rows.number,)
+        place = sa.func.row_number().over(partition_by=rows.line, order_by=order)
         excess = sa.select((place - 1 - rate * (rows.deadline - self.now)).label("excess")).subquery().c.excess
         # A task that expires needs no start, so not every task that is too far back expires.
         row: Any = self.execute(sa.select(sa.func.count(), sa.func.max(excess)).where(excess > 0)).one()
@@ -164,21 +183,21 @@ class Backlogs(Repository):
         factor: float,
     ) -> tuple[str, str]:
         """Say what holds a backlog back, and what would help. It needs `factor` times its present speed."""
-        largest = ""
-        if largest_key is not None and backlog is not largest_key:
-            largest = f". The largest key is {largest_key.key!r}, with {largest_key.size}"
+        key = backlog if backlog.key is not None else largest_key
+        about_key = ""
+        if key is not None:
+            about_key = "Tasks with the same key run one at a time"
+            about_key += "" if key is backlog else f", and {key.key!r} has the most: {key.size}"
+        ending = about_key and f". {about_key}"
         if status.limit is not None and status.limit.reason is not None:
-            return status.limit.reason + largest, suggested("limit", status.queue)
-        if largest_key is not None and (backlog is largest_key or not status.waiting):
-            command = suggested("list", state=states.OPEN, queue=status.queue, key=largest_key.key)
-            others = ""
-            if status.waiting >= BEHIND_TASKS_MIN:
-                others = f". {status.waiting} other tasks wait for a slot; add slots, or make the queue fair"
-            return f"tasks with the same key run one at a time{largest}{others}", command
+            return status.limit.reason + ending, suggested("limit", status.queue)
         slots = slots_of(status.queue, workers)
+        has_free_slot = not status.waiting or (slots is not None and slots.busy < slots.count)
+        if key is not None and has_free_slot:
+            return about_key, suggested("list", state=states.OPEN, queue=status.queue, key=key.key)
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
         busy = f"{status.running} are running" if slots is None else busy_text(slots)
-        return f"{busy}; add slots or workers{largest}", self.worker_command(status.queue, more)
+        return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
         """Return a command that starts a worker: with `--app` if the next task names a function, else `--handler`."""

@@ -75,10 +75,13 @@ class LongRuns(Repository):
         inbox = self.tables.inbox
         logs = self.tables.logs
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).label("task_id")
-        report = sa.select(logs.c.reported_at).where(
-            logs.c.number == tasks.c.number, logs.c.reported_at > tasks.c.claimed_at
-        )
-        active_at = sa.func.coalesce(report.scalar_subquery(), tasks.c.claimed_at).label("active_at")
+        steps = self.tables.steps
+        signs_of_life = sa.union_all(
+            sa.select(tasks.c.claimed_at.label("at")).correlate(tasks),
+            sa.select(logs.c.reported_at).where(logs.c.number == tasks.c.number).correlate(tasks),
+            sa.select(steps.c.taken_at).where(steps.c.number == tasks.c.number).correlate(tasks),
+        ).subquery()
+        active_at = sa.select(sa.func.max(signs_of_life.c.at)).label("active_at")
         running = sa.select(task_id, tasks.c.queue, tasks.c.claimed_at, active_at, function_name(self.tables))
         rows = self.execute(running.where(condition, active_at <= self.now - LONG_SECONDS_MIN))
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))

@@ -112,14 +112,18 @@ def waiting_since(tasks: sa.Table) -> sa.ColumnElement[float]:
     return sa.case((tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at), else_=tasks.c.available_at)
 
 
+def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
+    """Select when the first run of a task began, if it has ended and left the task open. Otherwise, select NULL."""
+    journal = tables.journal
+    runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
+    return first_by(runs.correlate(tables.tasks), journal.c.fence).scalar_subquery()
+
+
 def first_due_at(tables: Tables) -> sa.ColumnElement[float]:
     """Select when a task arrived. After a retry, a pause or a wait, only the time of its receipt is still known."""
     tasks = tables.tasks
-    journal = tables.journal
-    earlier_runs = sa.select(journal.c.fence).where(journal.c.number == tasks.c.number, journal.c.subject == TASK)
-    has_run_before = first_by(earlier_runs.correlate(tasks)).scalar_subquery().is_not(None)
     return sa.case(
         (tasks.c.available_at <= tasks.c.received_at, tasks.c.available_at),  # The usual case needs no lookup.
-        (has_run_before, tasks.c.received_at),
+        (first_claimed_at(tables).is_not(None), tasks.c.received_at),
         else_=waiting_since(tasks),
     )

@@ -15,6 +15,7 @@ from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
 from recovery.model.labels import asked_text
 from recovery.model.messages import function_of
+from recovery.model.secrets import masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
 from recovery.repositories.base import Repository
@@ -64,7 +65,7 @@ class StepStatus:
 
     def _outcome(self) -> str:
         when = _clock_time(self.at or 0)
-        value = "" if self.value is None else f" {shortened(self.value, VALUE_SHOWN_CHARACTERS)}"
+        value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
         if self.kind == StepKind.SLEEP:
             return f"sleep until {when}"
         if self.task_id is None:

@@ -18,6 +18,7 @@ from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
+from recovery.repositories.entries import TASK, Kind
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
@@ -27,6 +28,7 @@ EXACT_TASKS: Final = 5_000
 SAMPLES: Final = 400
 MINUTE: Final = 60
 HOUR: Final = 3_600
+WAITS: Final = (Kind.SUSPENDED.value, Kind.SLEPT.value)
 BACKLOGS_MAX: Final = 3
 """Of how many long backlogs the start is read in full."""
 
@@ -80,7 +82,10 @@ class WorkloadRepository(Repository):
         for name in sorted({*arrived, *(name for worker in workers if worker.is_alive for name in worker.queues)}):
             slots = slots_of(name, workers)
             count, busy = (None, None) if slots is None else (slots.count, slots.busy)
-            queues.append(QueueFlow(name, round(arrived[name]), round(ended[name]), count, busy, is_estimate))
+            # A sample easily misses the few delayed tasks of a quiet queue.
+            may_be_missed = name not in arrived and any(sample.is_estimate for sample in self._samples)
+            counts = (round(arrived[name]), round(ended[name]))
+            queues.append(QueueFlow(name, *counts, count, busy, is_estimate or may_be_missed))
         return Workload(self.now, tuple(queues), tuple(self._functions()))
 
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
@@ -107,12 +112,16 @@ class WorkloadRepository(Repository):
         return arrived, ended, is_estimate
 
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
-        """Return the run times of done tasks, of any age, by queue and function."""
+        """Return the longest run of each done task, of any age, by queue and function. A workflow has several."""
         tasks = self.tables.tasks
-        rows = self._ended(self._samples, tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
+        journal = self.tables.journal
+        is_run = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.kind.in_(WAITS))
+        before_waits = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at)).where(*is_run).label("earlier")
+        runs = self._runs().add_columns(before_waits).where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
+        rows = {row.number: row for sample in self._samples for row in self.execute(sample.restrict(runs))}
         usual = defaultdict[tuple[str, str | None], Runs](Runs)
-        for row in {row.number: row for _, row in rows}.values():
-            usual[row.queue, row.function].seconds.append(max(0.0, row.seconds))
+        for row in rows.values():
+            usual[row.queue, row.function].seconds.append(max(0.0, row.seconds, row.earlier or 0.0))
         return dict(usual)
 
     def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
@@ -141,11 +150,14 @@ class WorkloadRepository(Repository):
         stats = [runs.stats(name, is_estimate=is_estimate) for name, runs in functions.items()]
         return sorted(stats, key=lambda function: (-function.failed, -function.done, function.function))
 
-    def _ended(self, samples: Sequence[Sample], *conditions: sa.ColumnElement[bool]) -> Iterator[tuple[Sample, Any]]:
+    def _runs(self) -> sa.Select[Any]:
         tasks = self.tables.tasks
         seconds = (tasks.c.ended_at - tasks.c.claimed_at).label("seconds")
         runs = sa.select(tasks.c.number, tasks.c.queue, tasks.c.state, function_name(self.tables), seconds)
-        runs = runs.where(is_work(tasks), *conditions)
+        return runs.where(is_work(tasks))
+
+    def _ended(self, samples: Sequence[Sample], *conditions: sa.ColumnElement[bool]) -> Iterator[tuple[Sample, Any]]:
+        runs = self._runs().where(*conditions)
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def samples(self, below: int | None = None) -> list[Sample]:

@@ -6,11 +6,12 @@ import pytest
 
 from recovery.cli.app import FUNCTIONS, OWN_TABLES, load_command
 
+INVOICE = json.dumps({"recovery:function": "invoice", "order": 7})
 SHOP = """
 import recovery
 
 print("Importing the shop")
-app = recovery.App(url={url!r}, table_prefix="shop_", principal="shop")
+app = recovery.App(url={url!r}, table_prefix="shop_", principal="shop", attempts_max=50)
 
 @app.task
 def invoice(order):
@@ -42,7 +43,7 @@ def test_4_32_each_command_with_a_url_takes_an_app():
 
 def test_4_32_commands_use_the_database_of_the_app(run):
     run("migrate", "--app", "shop:app")
-    run("send", "--app", "shop:app", "--as", "ann", "--payload", '{"recovery:function": "invoice", "order": 7}')
+    run("send", "--app", "shop:app", "--as", "ann", "--max-attempts", "40", "--payload", INVOICE)
     assert "recovery work --queue default --app shop:app\n" in run("status", "--app", "shop:app")
     run("work", "--drain", RECOVERY_APP="shop:app")
     assert json.loads(run("list", "--json", RECOVERY_APP="shop:app"))["result"] == 7
@@ -50,3 +51,17 @@ def test_4_32_commands_use_the_database_of_the_app(run):
 
 def test_4_32_a_url_that_is_typed_wins_over_the_variable(run, database_url):
     assert "There are no tasks." in run("status", "--url", database_url, RECOVERY_APP="missing:app")
+
+
+def test_4_32_a_plain_handler_serves_the_database_of_the_variable(run):
+    run("migrate", "--app", "shop:app")
+    run("send", "--app", "shop:app", "--as", "ann", "--payload", "{}")
+    run("work", "--handler", "json:dumps", "--drain", RECOVERY_APP="shop:app")
+    assert json.loads(run("list", "--json", "--app", "shop:app"))["state"] == "done"
+
+
+def test_4_32_up_does_not_guess_the_database_of_an_app_that_it_cannot_import(command):
+    process = command.start("up", "--app", "missing:app", RECOVERY_URL="")
+    _, errors = process.communicate(timeout=120)
+    assert process.returncode == 2
+    assert "missing" in errors

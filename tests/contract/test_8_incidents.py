@@ -344,16 +344,18 @@ def test_8_19_retry_and_failed_are_grouped_by_their_line_and_long_errors_keep_th
             raise Failed(f"order {order} was refused")
         if order < 7:
             raise Retry(1, f"order {order} is locked")
+        if order == 9:
+            raise Retry(1) from KeyError(order)
         raise RuntimeError("<p>Bad gateway</p>" * (order - 7) * 500)
 
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
-        first, *_ = queue.send_all([charge.message(order) for order in range(9)])
+        first, *_ = queue.send_all([charge.message(order) for order in range(10)])
         monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("worker", works_on=["default"]))
         with Queue.open(api.url) as remote:
             Worker(remote, app).run(drain=True)
         groups = concerns(queue)["failed"].groups
         kinds = [(group.count, group.cause.partition(" at test_8_incidents.py:")[0]) for group in groups]
-        assert kinds == [(4, "Failed"), (3, "Retry"), (2, "RuntimeError")]
+        assert kinds == [(4, "Failed"), (3, "Retry"), (2, "RuntimeError"), (1, "KeyError")]
         assert queue.task(first.task_id).reason == "order 0 was refused"
         for group in groups:
             assert queue.count_tasks(cause=group.cause) == group.count
@@ -368,6 +370,40 @@ def test_8_14_a_few_retries_among_many_successes_need_no_attention(queue, clock)
     assert not concerns(queue)
     queue.fail(queue.claim("w"), REFUSED, delay=3_000)
     assert concerns(queue)["retrying"].count == 3
+    send(queue, 20)
+    finish(queue, clock, 22)
+    send(queue, 1, "export")
+    queue.fail(queue.claim("w"), REFUSED, delay=3_000)
+    assert [group.function for group in concerns(queue)["retrying"].groups] == ["export"]
+
+
+def test_8_14_tasks_that_sleep_between_two_runs_do_not_hide_a_backlog(queue, clock):
+    for _ in range(60):
+        send(queue, 6)
+        for claim in queue.claim_batch("w", 8):
+            if claim.available_at == queue.task(claim.task_id).received_at:
+                queue.release(claim, delay=1_200)
+            else:
+                queue.finish(claim, None)
+        clock.advance(60)
+    assert "falling_behind" in concerns(queue)
+
+
+def test_8_14_a_large_key_that_drains_does_not_hide_one_that_grows(queue, clock):
+    send(queue, 400, key="import")
+    for _ in range(40):
+        send(queue, 2, key="acme")
+        finish(queue, clock, 2, 30)
+    assert "for the key 'acme'" in concerns(queue)["falling_behind"].sentence
+
+
+def test_8_14_a_claimable_task_does_not_wait_for_the_line_of_another_key(queue, clock):
+    queue.limit("default", fair=True)
+    send(queue, 100, key="newsletter")
+    for _ in range(4):
+        finish(queue, clock, 1, 30)
+    send(queue, 1, key="login", expires_in=300)
+    assert not concerns(queue)
 
 
 def test_8_14_a_key_that_falls_behind_in_a_fair_queue(queue, clock):
@@ -416,6 +452,7 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
     assert run("recovery status").splitlines()[2] == "Needs attention"
     assert invoices.command == "recovery unpause default"
     queue.unpause("default")
+    assert list(concerns(queue)) == ["retrying"]
     assert len(queue.claim_batch("w", 10)) == 7
 
 
@@ -438,13 +475,25 @@ def test_8_21_secrets_are_masked_for_people(database_url, run):
         assert "hunter2" in run("recovery list --json")
 
 
+def test_8_21_the_values_of_steps_are_masked(database_url, run):
+    def sign_in(_payload, task):
+        task.once(lambda: {"user": "ann", "access_token": "hunter2" * 100})
+
+    with Queue.open(database_url, principal="shop") as queue:
+        task_id = queue.send("default", {}).task_id
+        run_claimable(queue, sign_in)
+    shown = run(f"recovery show {task_id}")
+    assert '"access_token":"***"' in shown
+    assert "hunter2" not in shown
+
+
 def test_8_2_tasks_are_found_by_an_argument_but_not_by_a_secret(database_url, run, monkeypatch):
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
         payloads = (SIGN_UP, {"order": 77}, {"order": 777}, {"cart": {"items": ["77", 'a "b"', "x=1"]}})
         queue.send_all([Message("default", payload) for payload in payloads])
         token = queue.create_token("ann", operates=True)
         monkeypatch.setenv("RECOVERY_TOKEN", token)
-        expected = {"77": 2, "order=77": 1, "items=77": 1, "7": 0, 'a "b"': 1, "x=1": 1, "99": 1, "order": 0}
+        expected = {"77": 2, "order=77": 1, 'items="77"': 1, "7": 0, 'a "b"': 1, "x=1": 1, "99": 1, "order": 0}
         expected |= dict.fromkeys(["hunter2", "password=hunter2", "4711", "***", "sign_up"], 0)
         with Queue.open(api.url) as remote:
             for argument, count in expected.items():

@@ -148,9 +148,10 @@ def test_4_17_a_retry_that_is_put_off_keeps_its_error_until_unpause_frees_it(sho
     fleet.live(130)
     assert sum(task.attempts for task in sent(shop)) == 8 + 2
     assert shop.count_tasks(error="mailbox is full") == 8
-    (concern,) = [concern for concern in shop.overview().attention if concern.kind != "no_worker"]
-    assert concern.kind == "function_paused"
-    assert concern.count == 8
+    concerns = {concern.kind: concern for concern in shop.overview().attention}
+    assert "retrying" not in concerns
+    concern = concerns["function_paused"]
+    assert concern.count == shop.count_tasks(state="pending")
     assert "mailbox is full" in concern.sentence
     assert len([change for change in shop.explain(task_ids[-1]).timeline if "paused" in (change.reason or "")]) == 1
     billing.error = None

@@ -24,10 +24,10 @@ from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
 from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_code_of
 from recovery.storage.log import warn_once
-from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, data_folder, hide_urls, is_service
+from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, Settings, data_folder, hide_urls, is_service
 from recovery.storage.urls import read_url
 from recovery.worker.loop import logger
-from recovery.worker.pool.processes import Note
+from recovery.worker.pool.processes import Job, Note, Processes
 
 WAIT_SECONDS: Final = 0.05
 PLACE_BYTES: Final = 1_000_000
@@ -36,6 +36,12 @@ BOUND_TOO_LATE: Final = (
     "The worker has connected before on_start, so it does not call your engine's do_connect listener or password "
     "function. Bind the sessions when the App is imported, or put the TLS settings and credentials into its URL."
 )
+NEEDS_APP: Final = (
+    "The code of {name} supplies the credentials for its database, and this command does not import it. Name a "
+    "complete URL with --url, or run `recovery serve --app` and `recovery work --app`."
+)
+LIMIT_SETTINGS: Final = ("retention_seconds", "lease_seconds", "attempts_max", "max_hops", "chain_tasks_max")
+DAY_SECONDS: Final = 86_400
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
 """The settings that choose the tables in a database, and what overrides each."""
 
@@ -243,6 +249,36 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
     with redirect_stdout(sys.stderr):
         app = load_app(name)
         return ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print).find_place(app)
+
+
+def place_found_by_child(name: str, flags: Place, *, is_url_named: bool) -> Place:
+    """The same for a command that forks. Its processes must not inherit the App, or they could not reload it."""
+    found = Note(PLACE_BYTES)
+
+    def find(_: Note) -> int:
+        try:
+            found.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_named)))
+        except RecoveryError as error:
+            found.write(pickle.dumps(str(error)))
+        return 0
+
+    Processes([Job(find)], grace_seconds=0, once=True).run()
+    place: Place | str = pickle.loads(found.read()) if found.read() else f"The import of {name} has ended its process."
+    if isinstance(place, str):
+        raise Misconfigured(place)
+    if place.needs_app and not is_url_named:
+        raise Misconfigured(NEEDS_APP.format(name=name))
+    return place
+
+
+def settings_for_options(place: Place) -> dict[str, Any]:
+    """Return the App's settings that commands have options for, by the names of those options."""
+    limits = {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
+    settings = Settings(**limits)
+    options = {name: getattr(settings, name) for name in limits}
+    if "retention_seconds" in options:
+        options["days"] = settings.retention_seconds / DAY_SECONDS
+    return options
 
 
 def loaded_url() -> str:

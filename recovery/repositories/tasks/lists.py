@@ -26,6 +26,8 @@ from recovery.storage.backends.sql import byte_length, text_after
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
+CANDIDATES_MIN: Final = 200
+"""How many tasks a list reads at a time, if SQL only narrows its search."""
 COUNTED_PAGE: Final = 500
 """How many errors or payloads a count reads at a time."""
 
@@ -45,15 +47,16 @@ class ListRepository(Repository):
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         """Return a page. A task whose lease has expired waits for a worker: it is shown as pending."""
         cause = (sa.null() if wanted.cause is None else named_cause(self.tables)).label("named_cause")
+        size = max(limit, CANDIDATES_MIN) if wanted.argument or wanted.cause else limit
         tasks: list[Task] = []
         while len(tasks) < limit:
-            rows = self.fetch(ListedRow, self._page(wanted, newest, limit, after).add_columns(cause))
+            rows = self.fetch(ListedRow, self._page(wanted, newest, size, after).add_columns(cause))
             for row in rows:
                 after = _listed(row)
                 is_wanted = _fits(wanted, row.named_cause, error_of(after), after.payload)
                 if is_wanted and wanted.function in (None, after.function):
                     tasks.append(after)
-            if len(rows) < limit:
+            if len(rows) < size:
                 break
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
@@ -117,8 +120,8 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition = (inbox.c.root == number) | (inbox.c.number == number)
         case "function" | "argument":
             member = f"{canonical_json(FUNCTION_KEY)}:{canonical_json(value)}"
-            part = member if name == "function" else stored_part(value)
-            condition = sa.func.replace(inbox.c.payload, part, "") != inbox.c.payload
+            others = sa.func.replace(inbox.c.payload, member, "")
+            condition = others != inbox.c.payload if name == "function" else _may_have_argument(others, value)
         case "message_id":
             is_retry = sa.func.substr(inbox.c.message_id, 1, len(RETRY_PREFIX)) == RETRY_PREFIX
             own_id = sa.case((is_retry, sa.func.substr(inbox.c.message_id, OWN_ID_AT + 1)), else_=inbox.c.message_id)
@@ -169,6 +172,13 @@ def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
     cause = first_by(sa.select(journal.c.reason).where(*is_last), journal.c.fence.desc()).scalar_subquery()
     return sa.case((in_state(tasks, states.PENDING, states.FAILED), cause))
+
+
+def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:
+    """Whether a stored payload has a text that ends like this value. `has_argument` decides."""
+    part = stored_part(wanted)
+    contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]
+    return contains[0] & sa.or_(*contains[1:])
 
 
 def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import Context
@@ -29,9 +30,7 @@ LOST_AT_BEGIN: Final = "recovery_lost_at_begin"
 SERVER_SAID: Final = " The server said: "
 """In an error, this stands before the server's own words. They can name a user or a database."""
 DEPENDENT_OBJECTS: Final = "2BP01"
-NAMED_SQLITE_CONSTRAINTS: Final = tuple(
-    f"SQLITE_CONSTRAINT_{kind}" for kind in ("CHECK", "NOTNULL", "PRIMARYKEY", "UNIQUE")
-)
+SQLITE_CONSTRAINT: Final = re.compile(r"(?:UNIQUE|NOT NULL|CHECK) constraint failed: (.+)")
 """SQLite's message for these names a constraint or columns, and no values."""
 prepared: Final[WeakSet[Dialect]] = WeakSet()
 
@@ -328,8 +327,8 @@ def safe_details(error: BaseException) -> str:
     state = sqlstate(driver)
     code = f"SQLSTATE {state}" if state else getattr(driver, "sqlite_errorname", None)
     constraint = getattr(getattr(driver, "diag", driver), "constraint_name", None)
-    if code in NAMED_SQLITE_CONSTRAINTS:
-        constraint = str(driver).partition("constraint failed: ")[2]
+    if hasattr(driver, "sqlite_errorname") and (failed := SQLITE_CONSTRAINT.fullmatch(str(driver))):
+        constraint = failed[1]
     kind = None if driver is error else type(driver).__name__
     details = ", ".join(filter(None, (kind, code, constraint and f"constraint {constraint}")))
     return f"from a database ({details})" if details else "from a database"

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import getpass
-import pickle
-from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -15,7 +12,8 @@ from recovery import migrate
 from recovery.cli.command import Options, command_of
 from recovery.cli.commands.service.serve import HOST, PORT, AllowHost, Host, LeaseSeconds, Port, ServeOptions
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.input.apps import PLACE_BYTES, Place, place_of_app
+from recovery.cli.input.apps import Place, place_found_by_child, settings_for_options
+from recovery.cli.input.limits import chosen
 from recovery.cli.options import (
     DATABASE,
     DEFAULT,
@@ -30,9 +28,11 @@ from recovery.cli.options import (
 from recovery.cli.up.file import enter_team
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
-from recovery.errors import RecoveryError
+from recovery.errors import Misconfigured
 from recovery.storage.settings import LEASE_SECONDS, url_or_default
-from recovery.worker.pool.processes import Job, Note, Processes
+
+WORK_LIMITS = ("chain_tasks_max", "max_hops", "attempts_max", "retention_seconds")
+"""The settings that the service takes over from its workers."""
 
 
 def up(
@@ -67,9 +67,7 @@ def up(
         table_prefix=table_prefix,
         schema=schema,
     )
-    if url is None:
-        service = _on_database_of_app(context, service)
-    raise typer.Exit(_run_flags(context, service))
+    raise typer.Exit(_run_flags(context, _on_database_of_app(context, service)))
 
 
 def _run_file(context: Any, file: str, *others: str) -> int:
@@ -85,24 +83,22 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
-    """Return the service on the database of the App. A child process imports it, so that workers can reload it."""
+    """Return the service with the database and the settings of the workers' App, if they have one."""
     names = _work_options(context, service).app if context.args else None
-    flags = Place(service.url, {"table_prefix": service.table_prefix})
-    found = Note(PLACE_BYTES)
-
-    def find(name: str, _: Note) -> int:
-        with suppress(RecoveryError):  # The workers report that, and the service runs all the same.
-            found.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_in_environment())))
-        return 0
-
-    if name := (names[0] if names else app_in_environment()):
-        Processes([Job(partial(find, name))], grace_seconds=0, once=True).run()
-    place: Place = pickle.loads(found.read()) if found.read() else flags
-    if place.url == service.url and not is_url_in_environment():
+    place = Place(service.url, {"table_prefix": service.table_prefix})
+    is_url_named = context.params["url"] is not None or is_url_in_environment()
+    if name := (names[0] if names else None if context.params["url"] else app_in_environment()):
+        try:
+            place = place_found_by_child(name, place, is_url_named=is_url_named)
+        except Misconfigured:
+            if not is_url_named:  # Otherwise the workers report it, and the service runs all the same.
+                raise
+    if place.url == service.url and not is_url_named:
         note_local_file()
-    schema = place.settings.get("schema") if service.schema is None else service.schema
+    settings: dict[str, Any] = {"schema": service.schema or place.settings.get("schema")}
+    settings |= {name: value for name, value in settings_for_options(place).items() if name in WORK_LIMITS}
     url = database_only(place.url_with_arguments or place.url)
-    return replace(service, url=url, table_prefix=place.settings["table_prefix"], schema=schema)
+    return replace(service, url=url, table_prefix=place.settings["table_prefix"], **settings)
 
 
 def _run_flags(context: Any, service: ServeOptions) -> int:
@@ -111,13 +107,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
     if context.args:
         work = _work_options(context, service)
         workers.append(Member("work", work))
-        service = replace(
-            service,
-            chain_tasks_max=work.chain_tasks_max,
-            max_hops=work.max_hops,
-            attempts_max=work.attempts_max,
-            retention_seconds=work.retention_seconds,
-        )
+        service = replace(service, **chosen(**{name: getattr(work, name) for name in WORK_LIMITS}))
     with in_schema(service.schema):
         migrate(service.url, table_prefix=service.table_prefix)
     if mistakes := service.mistakes():
@@ -130,7 +120,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
 def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
     command = command_of(WorkOptions)
     shared = {"url": service.url, "table_prefix": service.table_prefix, "lease_seconds": service.lease_seconds}
-    shared["schema"] = service.schema
+    shared |= chosen(schema=service.schema)
     parsed = command.make_context("work", list(context.args), context, default_map=shared)
     work: WorkOptions = command.callback(**parsed.params)
     for error in work.usage_errors():
