@@ -146,11 +146,12 @@ bench-claims: setup ## measure claims in difficult shapes, in about five minutes
 	$(BIN)/recovery bench contention round-trips purge --shape all --sqlite --embedded --out $(or $(OUT),bench-report)
 
 PUBLISHED := --out benchmarks/baselines
+LAST_RELEASE := --earlier 9c4868f
 
 baselines: setup ## measure all published figures again, also in Docker, in about four hours
-	$(BIN)/recovery bench peers --only $(ONLY) --sqlite --embedded --rounds 7 $(PUBLISHED)
-	$(BIN)/recovery bench example --sqlite --embedded --rounds 5 $(PUBLISHED)
-	$(BIN)/recovery bench fleet --embedded --rounds 5 $(PUBLISHED)
+	$(BIN)/recovery bench peers --only $(ONLY),earlier $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
+	$(BIN)/recovery bench example $(LAST_RELEASE) --sqlite --embedded --rounds 5 $(PUBLISHED)
+	$(BIN)/recovery bench fleet $(LAST_RELEASE) --embedded --rounds 3 $(PUBLISHED)
 	$(BIN)/recovery bench senders --sqlite --rounds 7 $(PUBLISHED)
 	$(BIN)/recovery bench contention --sqlite --container --rounds 5 $(PUBLISHED)
 	$(BIN)/recovery bench contention --shape all --sqlite --embedded $(PUBLISHED)
