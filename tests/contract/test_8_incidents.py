@@ -170,12 +170,12 @@ def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(datab
         raise KeyError(f"<script>{secret}")
 
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
-        task_id = queue.send_all([invoice.message("<i>4711")])[0].task_id
+        task_id = queue.send_all([invoice.message("<i>47110815")])[0].task_id
         run_claimable(queue, app)
         first, second = queue.explain(task_id).tracebacks
         assert (first.attempt, second.attempt) == (1, 2)
         assert "in invoice" in second.text
-        assert "4711" not in second.text + str(queue.explain(task_id).task)
+        assert "47110815" not in second.text + str(queue.explain(task_id).task)
         tokens = {name: queue.create_token(name, operates=name == "ann") for name in ("ann", "shop", "bob")}
         for name, token in tokens.items():
             may_read = name != "bob"
@@ -187,7 +187,7 @@ def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(datab
             monkeypatch.setenv("RECOVERY_TOKEN", token)
             with Queue.open(api.url) as remote:
                 assert len(remote.explain(task_id).tracebacks) == 2 * may_read
-                for criteria in ({"error": "4711"}, {"text": "invoice"}):
+                for criteria in ({"error": "47110815"}, {"text": "invoice"}):
                     assert len(remote.tasks(root=task_id, **criteria)) == remote.count_tasks(**criteria) == may_read
                 if name == "ann":
                     assert remote.overview().attention[0].groups == queue.overview().attention[0].groups
@@ -456,7 +456,7 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
     assert len(queue.claim_batch("w", 10)) == 7
 
 
-SIGN_UP = {"recovery:function": "sign_up", "password": "hunter2", "more": [{"apiKey": 4711, "max_tokens": 99}]}
+SIGN_UP = {"recovery:function": "sign_up", "password": "hunter2", "more": [{"apiKey": 47110815, "max_tokens": 99}]}
 
 
 def test_8_21_secrets_are_masked_for_people(database_url, run):
@@ -470,7 +470,7 @@ def test_8_21_secrets_are_masked_for_people(database_url, run):
         texts += [api.page(path, Cookie=cookie)[1] for path in ("/", "/tasks", *(f"/tasks/{one}" for one in task_ids))]
         for text in texts:
             assert "***" in text
-            assert not re.search(r"hunter2|\b4711\b", text)
+            assert not re.search(r"hunter2|\b47110815\b", text)
         assert "max_tokens&#34;: 99" in texts[-2]
         assert "hunter2" in run("recovery list --json")
 
@@ -494,7 +494,7 @@ def test_8_2_tasks_are_found_by_an_argument_but_not_by_a_secret(database_url, ru
         token = queue.create_token("ann", operates=True)
         monkeypatch.setenv("RECOVERY_TOKEN", token)
         expected = {"77": 2, "order=77": 1, 'items="77"': 1, "7": 0, 'a "b"': 1, "x=1": 1, "99": 1, "order": 0}
-        expected |= dict.fromkeys(["hunter2", "password=hunter2", "4711", "***", "sign_up"], 0)
+        expected |= dict.fromkeys(["hunter2", "password=hunter2", "47110815", "***", "sign_up"], 0)
         with Queue.open(api.url) as remote:
             for argument, count in expected.items():
                 assert len(remote.tasks(argument=argument)) == count, argument
