@@ -17,6 +17,7 @@ ERRORS = ("no", "KeyError: 'a%_' (at shop.py:3)", "KeyError: [A] (at shop.py:4)"
 TEXTS = ("a", "A", "_", "\\", "*", "[a]", "'", "😀")
 """Pieces that are in no function's name."""
 MEETS = {
+    "argument": lambda task, value: task.payload.get("note") == value,
     "error": lambda task, part: part.lower() in error_of(task).lower(),
     "cause": lambda task, cause: error_of(task) and cause_of(error_of(task)) == cause,
     "text": lambda task, part: part in task.message_id or part.lower() in error_of(task).lower(),
@@ -55,6 +56,7 @@ def fill(queue, clock, rng):
         options = [{}, {}, {}, {}, {}, {"hops": 99}, {"deadline": 1}][number % 7]
         message_id = f"{number}{''.join(rng.choices(PIECES, k=4))}"
         payload = {"recovery:function": NAMES[number % 5], "inner": {"recovery:function": NAMES[number % 3]}}
+        payload["note"] = TEXTS[number % len(TEXTS)]
         queue.receive(Envelope(message_id, sender, payload, queue=name, **options), AuthContext(sender))
         if options:
             continue
@@ -77,7 +79,7 @@ def random_filter(tasks, rng):
     values = {"root": task.root or task.task_id, "message_id": "".join(rng.choices(PIECES, k=rng.choice([1, 1, 2])))}
     values |= {name: rng.choice(tasks).received_at for name in CRITERIA if name.endswith(("since", "until"))}
     values["search"] = values["error"] = values["message_id"].strip() or "a"
-    values["text"] = rng.choice(TEXTS)
+    values["text"] = values["argument"] = rng.choice(TEXTS)
     values["cause"] = cause_of(rng.choice(ERRORS))
     names = rng.sample(list(CRITERIA), rng.randint(1, 3))
     chosen = {name: values[name] if name in values else getattr(task, name) for name in names}
@@ -92,7 +94,7 @@ def test_8_2_any_filter(open_queue, clock, remote, api, token, command):
     assert {task.state for task in tasks} >= {"pending", "running", *TASK_ENDED}
     assert [status.queue for status in queue.queues()] == sorted({task.queue for task in tasks})
     filters = [random_filter(tasks, rng) for _ in range(60)] + [{"message_id": piece} for piece in PIECES]
-    filters += [{name: piece} for name in ("error", "text") for piece in TEXTS]
+    filters += [{name: piece} for name in ("error", "text", "argument") for piece in TEXTS]
     filters += [{"cause": cause_of(error)} for error in ERRORS]
     filters += [{"state": state} for state in CRITERIA["state"].rule.schema["enum"]]
     for number, wanted in enumerate(filters):
