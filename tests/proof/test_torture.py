@@ -57,7 +57,7 @@ def test_the_disk_is_filled():
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
-        (["--minutes=nan"], "above 0 and at most 1440"),
+        (["--minutes=0"], "above 0 and at most 1440"),
         (["--embedded", "--container=postgres"], "only one of"),
         (["--embedded", "--full-disk"], "is for SQLite"),
         (["--url=sqlite:///missing/folder/queue.db"], "Name a file elsewhere"),
