@@ -180,7 +180,7 @@ def _near_row(part: SubFigure, points: list[Point]) -> None:
 
 
 def _workers_panel(axes: Axes, lines: dict[str, list[Point]], column: str) -> None:
-    """One figure over the number of workers, with a line for each way to claim."""
+    """Plot one column against the number of workers, with a line for each way to claim."""
     counts = sorted({point["workers"] for own in lines.values() for point in own})
     for line, own in lines.items():
         shown = [point for point in own if column in point]

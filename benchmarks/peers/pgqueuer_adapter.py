@@ -40,7 +40,7 @@ def connect(url, name="sender"):
 
 @contextmanager
 def sender(url):
-    """A function that runs a coroutine to its end, a connection, and its queries. The tables are installed."""
+    """Install the tables. Yield a function that runs coroutines, a connection, and pgqueuer's queries on it."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         run = runner.get_loop().run_until_complete
         connection = run(connect(url))

@@ -49,15 +49,15 @@ class Backlogs(Repository):
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
         """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
-        whole = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
+        queue_backlog = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         keys = []
         if status.blocked > status.event_waits and (lines := self._lines(status.queue)):
             blocked, *keys = lines
-            whole = Backlog(whole.size + blocked.size, min(whole.oldest_at, blocked.oldest_at))
+            queue_backlog = Backlog(queue_backlog.size + blocked.size, min(queue_backlog.oldest_at, blocked.oldest_at))
         largest_key = keys[0] if keys else None
-        backlogs = [whole, *keys]
-        if largest_key is not None and 2 * largest_key.size > whole.size:
-            backlogs = [*keys, whole]
+        backlogs = [queue_backlog, *keys]
+        if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
+            backlogs = [*keys, queue_backlog]
         for backlog in backlogs:
             if backlog.size and (problem := self._problem(status, backlog)):
                 kind, count, sentence, factor = problem
@@ -70,23 +70,32 @@ class Backlogs(Repository):
         tasks = self.tables.tasks
         size = sa.func.count()
         oldest_at = sa.func.min(tasks.c.available_at)
-        of_all = (sa.func.sum(size).over(), sa.func.min(oldest_at).over())
-        lines = sa.select(*of_all, size, oldest_at, tasks.c.key, sa.func.min(tasks.c.number))
-        lines = lines.where(self._is_blocked(queue, None)).group_by(tasks.c.key)
         recent_size = size.filter(tasks.c.available_at > self.now - RECENT_SECONDS)
-        orders = (size.desc(), recent_size.desc())
-        rows: Any = [row for order in orders for row in self.execute(first_by(lines, order, tasks.c.key))]
+        by_key = sa.select(
+            size.label("size"),
+            oldest_at.label("oldest_at"),
+            tasks.c.key,
+            sa.func.min(tasks.c.number).label("first_number"),
+            sa.func.sum(size).over().label("total_size"),
+            sa.func.min(oldest_at).over().label("total_oldest_at"),
+            sa.func.row_number().over(order_by=(size.desc(), tasks.c.key)).label("rank"),
+            sa.func.row_number().over(order_by=(recent_size.desc(), tasks.c.key)).label("recent_rank"),
+        )
+        lines = by_key.where(self._is_blocked(queue, None)).group_by(tasks.c.key).subquery()
+        leaders = sa.select(lines).where((lines.c.rank == 1) | (lines.c.recent_rank == 1)).order_by(lines.c.rank)
+        rows: Any = self.execute(leaders).all()
         if not rows:
             return []
-        return [Backlog(int(rows[0][0]), rows[0][1]), *dict.fromkeys(Backlog(*row[2:]) for row in rows)]
+        total = Backlog(int(rows[0].total_size), rows[0].total_oldest_at)
+        return [total, *(Backlog(row.size, row.oldest_at, row.key, row.first_number) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
         waited = self.now - backlog.oldest_at
-        history = self._history(status.queue, backlog) if waited >= MINUTE else History()
+        history = self._history(status.queue, backlog) if waited >= MINUTE else None
         limit = status.limit
         rates = [] if limit is None or limit.rate is None else [1 / Pace.of(limit.rate).interval_seconds]
-        if waited >= MINUTE:
+        if history is not None:
             # The running tasks may end at once, and workers may just have been added.
             running = status.running if backlog.key is None else min(1, status.running)
             rates.append(max(history.start_rate(max(MINUTE, waited / 2), running), history.start_rate(MINUTE)))
@@ -97,7 +106,9 @@ class Backlogs(Repository):
         if rate and (count := self._expiring(status.queue, backlog, rate)):
             sentence = f"About {count} of the {waiting} will expire at {_per_minute(rate)} a minute"
             return kinds.WILL_EXPIRE, count, sentence, backlog.size / max(1, backlog.size - count)
-        if backlog.size < BEHIND_TASKS_MIN or waited < BEHIND_SECONDS or (growth := history.growth()) is None:
+        if history is None or backlog.size < BEHIND_TASKS_MIN or waited < BEHIND_SECONDS:
+            return None
+        if (growth := history.growth()) is None:
             return None
         about = "about " if history.is_estimate else ""
         flows = f"{about}{_per_minute(growth.arrival_rate)} arrive and {_per_minute(growth.start_rate)} start a minute"

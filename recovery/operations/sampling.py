@@ -83,9 +83,9 @@ def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) ->
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
-    found = first_by(sa.select(number).where(number <= probe), number.desc()).label("number")
+    preceding = first_by(sa.select(number).where(number <= probe), number.desc()).label("number")
     following = first_by(sa.select(number).where(number > probe), number).label("following")
-    hits = sa.select(found, following).select_from(values).cte("hits").prefix_with("MATERIALIZED")
+    hits = sa.select(preceding, following).select_from(values).cte("hits").prefix_with("MATERIALIZED")
     weight = sa.literal(float(stride), sa.Double) / sa.cast(hits.c.following - hits.c.number, sa.Double)
     source = hits.join(tasks, is_same(tasks.c.number, hits.c.number))
     return Sample(source, hits.c.number >= first, weight, is_estimate=True)

@@ -15,7 +15,7 @@ from ...harness.workers import LOOP, Loops, Plan, drain, loops
 from ...torture.proxy import relaying
 
 TRIAL_CLAIMS = 20
-"""Of each worker, in the run that finds out how many tasks last for --seconds."""
+"""How often each worker claims in the trial run, which estimates how many tasks --seconds needs."""
 WARM_UP_CLAIMS = 10
 """The driver prepares a statement at its sixth use, which takes a round trip."""
 COUNTED_CLAIMS = 10

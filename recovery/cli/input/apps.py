@@ -19,6 +19,7 @@ from recovery.app import App, FunctionRoutes
 from recovery.app_database import SessionFactory, engine_of, url_of_engine
 from recovery.cli.options import database_options, note_local_file, open_with_retry, shown
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
+from recovery.model.cron import DAY_SECONDS
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
@@ -41,7 +42,6 @@ NEEDS_APP: Final = (
     "complete URL with --url, or run `recovery serve --app` and `recovery work --app`."
 )
 LIMIT_SETTINGS: Final = ("retention_seconds", "lease_seconds", "attempts_max", "max_hops", "chain_tasks_max")
-DAY_SECONDS: Final = 86_400
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
 """The settings that choose the tables in a database, and what overrides each."""
 
@@ -253,17 +253,19 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
 
 def place_found_by_child(name: str, flags: Place, *, is_url_named: bool) -> Place:
     """The same for a command that forks. Its processes must not inherit the App, or they could not reload it."""
-    found = Note(PLACE_BYTES)
+    answer = Note(PLACE_BYTES)
 
     def find(_: Note) -> int:
         try:
-            found.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_named)))
+            answer.write(pickle.dumps(place_of_app(name, flags, is_url_named=is_url_named)))
         except RecoveryError as error:
-            found.write(pickle.dumps(str(error)))
+            answer.write(pickle.dumps(str(error)))
         return 0
 
     Processes([Job(find)], grace_seconds=0, once=True).run()
-    place: Place | str = pickle.loads(found.read()) if found.read() else f"The import of {name} has ended its process."
+    if not (data := answer.read()):
+        raise Misconfigured(f"The import of {name} has ended its process.")
+    place: Place | str = pickle.loads(data)
     if isinstance(place, str):
         raise Misconfigured(place)
     if place.needs_app and not is_url_named:

@@ -319,18 +319,22 @@ def is_database_error(error: BaseException) -> bool:
     return bool(packages & {"asyncpg", "psycopg", "psycopg2", "sqlite3", "pysqlite3"})
 
 
+def _code_of(error: BaseException) -> str | None:
+    """Return PostgreSQL's or SQLite's code for an error, as people read it."""
+    state = sqlstate(error)
+    return f"SQLSTATE {state}" if state else getattr(error, "sqlite_errorname", None)
+
+
 def safe_details(error: BaseException) -> str:
     """Describe a database error by the driver's class, its code and its constraint. Its text may quote rows."""
     driver: Any = original(error)
     if type(driver.__cause__).__module__.startswith("asyncpg"):
         driver = driver.__cause__
-    state = sqlstate(driver)
-    code = f"SQLSTATE {state}" if state else getattr(driver, "sqlite_errorname", None)
     constraint = getattr(getattr(driver, "diag", driver), "constraint_name", None)
     if hasattr(driver, "sqlite_errorname") and (failed := SQLITE_CONSTRAINT.fullmatch(str(driver))):
         constraint = failed[1]
     kind = None if driver is error else type(driver).__name__
-    details = ", ".join(filter(None, (kind, code, constraint and f"constraint {constraint}")))
+    details = ", ".join(filter(None, (kind, _code_of(driver), constraint and f"constraint {constraint}")))
     return f"from a database ({details})" if details else "from a database"
 
 
@@ -383,8 +387,7 @@ def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError
 
 def unknown_failure(error: BaseException) -> StatementFailed:
     """Name an error by its class and its code. Its text may quote stored data."""
-    state = sqlstate(error)
-    code = f"SQLSTATE {state}" if state else getattr(error, "sqlite_errorname", None)
+    code = _code_of(error)
     name = f"{type(error).__name__}, {code}" if code else type(error).__name__
     return StatementFailed(f"A database statement failed ({name}). Nothing was changed.")
 

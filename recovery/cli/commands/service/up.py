@@ -87,7 +87,8 @@ def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or is_url_in_environment()
-    if name := (names[0] if names else None if context.params["url"] else app_in_environment()):
+    default_name = None if context.params["url"] else app_in_environment()
+    if name := (names[0] if names else default_name):
         try:
             place = place_found_by_child(name, place, is_url_named=is_url_named)
         except Misconfigured:
