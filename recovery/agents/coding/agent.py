@@ -8,26 +8,28 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+from recovery import handlers
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
-from recovery.agents.coding.checks import Check, failure_of, undo_check
+from recovery.agents.coding.checks import Check, end_checks, failure_of
 from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
+from recovery.agents.coding.git import OTHER_REPOSITORY, as_commit
 from recovery.agents.coding.places import (
-    COMMIT,
     NAME,
-    OTHER_REPOSITORY,
     Worktree,
     checked_repository,
     commit_message,
     lock_of,
     locked,
+    reserved,
     subject_of,
 )
 from recovery.agents.coding.profiles import PROFILES, Profile, Report, events
@@ -46,6 +48,7 @@ from recovery.agents.programs.worker_faults import check_program, sparing_the_ta
 from recovery.agents.reports import last_error
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
+from recovery.model.encoding.canonical import content_hash
 from recovery.model.messages import Claim
 from recovery.model.validation import checked_names
 from recovery.model.workflows.steps import FIRST_STEP
@@ -61,6 +64,11 @@ OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
 """How much an agent may print. It tells everything that it does."""
 WORK_LOST: Final = "work-lost"
 """The file in a run's folder that says that its worktree was damaged afterwards."""
+FIRST_COMMIT: Final = "first_commit"
+"""The entry of a checkpoint that names the commit at which the task began."""
+NEW_SESSION: Final = (
+    "[session] The worker's arguments for the agent have changed, so the task goes on in a new session."
+)
 
 
 class AgentHandler:
@@ -70,8 +78,10 @@ class AgentHandler:
     a time, or in a git worktree of its own of `repository`. It can send and call tasks of the queues `sends_to`, and
     ask the people `asks`.
 
-    With `check`, an answer counts only if this shell command then succeeds in the agent's folder. Otherwise the attempt
-    fails, and the next one shows the agent the command's output. The command runs outside the agent's sandbox.
+    With `check`, an answer counts only if this shell command then succeeds in `folder`, or in a throwaway checkout of
+    the worktree's commit. Otherwise the attempt fails, and the next one shows the agent the command's output. The
+    command runs outside the agent's sandbox. The checkout gets the worktree's ignored dependencies, and the ignored
+    files and folders that `check_copy` names.
 
     With the agent `acp`, `arguments` is the command of any agent that speaks the Agent Client Protocol. It gets
     permission for the kinds of tools in `allow`, and works in the session mode `mode`.
@@ -96,14 +106,18 @@ class AgentHandler:
         allow: Sequence[str] = (),
         mode: str | None = None,
         check: str | None = None,
+        check_copy: Sequence[str] = (),
     ) -> None:
         agent, self._profile, self._arguments = choose_agent(agent, arguments, allow, mode)
         check_program(agent, Path(folder or ".").absolute())
         if folder is not None and repository is not None:
             raise Misconfigured("Choose a folder or a worktree, not both.")
+        if check_copy and (check is None or repository is None):
+            raise Misconfigured("--check-copy needs --check and --worktree.")
+        self._fingerprint = content_hash(json.dumps(self._arguments))
         self._queue, self._runs, self._name = queue, Runs(queue), Path(agent).name
         self._instructions = instructions
-        self._check = None if check is None else Check(self._runs, check, url_of(queue))
+        self._check = None if check is None else Check(self._runs, check, url_of(queue), check_copy)
         self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
         self._asks = checked_names(asks, "--ask") if asks else ()
         self._has_tools = bool(sends_to or asks)
@@ -127,35 +141,49 @@ class AgentHandler:
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Let the agent do the task, and return its answer."""
         if self._repository is None:
-            return self._checked_result(payload, claim, self._folder, None)
+            return self._result_in_folder(payload, claim)
         with sparing_the_task(began=False):
             worktree, claim = self._open_worktree(self._repository, claim)
             keeps_branch = bool(earlier_ids(checkpoint_of(claim))) and "branch" in self._result_of_parent(claim)
         try:
-            result = self._checked_result(payload, claim, worktree.folder, worktree)
+            result = self._result_in_worktree(payload, claim, worktree)
             with locked(self._repository):
-                return result | worktree.close(commit_message(claim), keeps_branch=keeps_branch)
+                return result | worktree.close(keeps_branch=keeps_branch)
         except Failed as error:
             place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
             error.args = (error.summary + place + str(error).removeprefix(error.summary),)
             raise
 
-    def _checked_result(self, payload: Any, claim: Claim, place: Path, worktree: Worktree | None) -> dict[str, Any]:
-        """Let the agent work, and run the check, if there is one."""
-        earlier = self._runs.earlier(claim)
-        if earlier is not None and _started_with(earlier).get("cwd") == str(place):
-            undo_check(self._runs, earlier, worktree)
-        report, run = self._work(payload, claim, place, earlier)
-        if self._check is None:
-            return result_of(report)
-        if worktree is not None:
-            worktree.commit(commit_message(claim))
-        self._check.run(claim, run, place, worktree)
-        return result_of(report) | {"check": self._check.command}
+    def _result_in_folder(self, payload: Any, claim: Claim) -> dict[str, Any]:
+        earlier = self._earlier_run(claim)
+        with ExitStack() as stack:
+            with sparing_the_task(began=False):
+                stack.enter_context(reserved(self._folder, earlier))
+            report, run = self._work(payload, claim, self._folder, earlier)
+            if self._check is not None:
+                self._check.run_in_folder(claim, run, self._folder)
+        return self._result_of(report)
+
+    def _result_in_worktree(self, payload: Any, claim: Claim, worktree: Worktree) -> dict[str, Any]:
+        report, run = self._work(payload, claim, worktree.folder, self._earlier_run(claim))
+        changes = worktree.commit(commit_message(claim), checkpoint_of(claim)[FIRST_COMMIT])
+        if self._check is not None:
+            self._check.run_on_commit(claim, run, worktree.folder, changes)
+        return self._result_of(report) | changes.as_result()
+
+    def _result_of(self, report: Report) -> dict[str, Any]:
+        return result_of(report) | ({} if self._check is None else {"check": self._check.command})
+
+    def _earlier_run(self, claim: Claim) -> Path | None:
+        """Return the run of an earlier attempt, after ending its check if that is still running."""
+        if (earlier := self._runs.earlier(claim)) is not None:
+            end_checks(self._runs, earlier)
+        return earlier
 
     def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
         """Go on in the worktree that the checkpoint names, or else create one. Return the claim that names it."""
-        checkpoint, commit = checkpoint_of(claim), self._commit_of_parent(claim)
+        checkpoint = checkpoint_of(claim)
+        commit = as_commit(self._result_of_parent(claim).get("commit"))
         name = str(checkpoint.get("worktree", ""))
         if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release has begun the task.
             name = Path(str(run.get("folder"))).name[:12]
@@ -169,7 +197,12 @@ class AgentHandler:
                     self._discard(claim, worktree)
                 # Named first, so that the next attempt finds a worktree that this one leaves half made.
                 claim = self._runs.remember(claim, worktree=worktree.folder.name)
-                worktree.open(commit)
+                is_new = worktree.open(commit)
+            if is_new or "run" not in checkpoint:
+                first_commit = worktree.head()
+            else:  # If an earlier release has begun the task, the checkpoint lacks the entry.
+                first_commit = as_commit(checkpoint.get(FIRST_COMMIT)) or commit or worktree.fork_point()
+            claim = self._runs.remember(claim, **{FIRST_COMMIT: first_commit})
         except Failed as error:
             if "run" in checkpoint or earlier_ids(checkpoint) or commit:  # Its own branch or commit may be the cause.
                 checked_repository(str(repository))
@@ -194,6 +227,9 @@ class AgentHandler:
             if (finished := self._take_over(claim, conversation, spending, earlier)) is not None:
                 return finished, earlier
             session = None if (earlier / WORK_LOST).exists() else _session_of(self._read(earlier), earlier)
+        if session and self._needs_new_session(conversation, session):
+            handlers.log(NEW_SESSION)
+            session = None
         for resumes in (True, False) if session else (False,):
             if not resumes:  # A session that was killed early may be "in use" and "not found" at once.
                 session = None if self._profile.chooses_session else str(uuid.uuid4())
@@ -205,6 +241,10 @@ class AgentHandler:
             raise failure
         return report, run
 
+    def _needs_new_session(self, conversation: Conversation, session: str) -> bool:
+        """Whether a resumed session might keep settings that the worker's arguments no longer have."""
+        return not self._profile.applies_new_arguments and conversation.had_other_arguments(session, self._fingerprint)
+
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
         """Return the report of an earlier run if that has done the task.
 
@@ -215,14 +255,14 @@ class AgentHandler:
             return None  # Its step is stored, and the next turn is due.
         if (failed_check := failure_of(run)) is not None:
             conversation.failed_check, conversation.was_interrupted = failed_check, False
-            self._settle(spending, run)
+            self._settle(conversation, spending, run)
             return None
         conversation.failed_check, conversation.was_interrupted = _started_with(run).get("failed_check"), True
         if not run.name.startswith(run_prefix(claim)):
-            self._settle(spending, run)
+            self._settle(conversation, spending, run)
             return None
         if is_usable:
-            self._wait(claim, spending, run)
+            self._wait(claim, conversation, spending, run)
         report = self._end_turn(claim, conversation, spending, run)
         failure = self._failure(report, run)
         if isinstance(failure, Failed) and not failure.retryable:
@@ -234,7 +274,7 @@ class AgentHandler:
 
         Raises Failed if it has stopped at a budget. Otherwise, raises Suspended if it has noted a step.
         """
-        report, steps = self._settle(spending, run), AgentSteps(run, self._sends_to, self._asks)
+        report, steps = self._settle(conversation, spending, run), AgentSteps(run, self._sends_to, self._asks)
         if (session := _session_of(report, run)) is not None:
             conversation.record(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
@@ -271,28 +311,31 @@ class AgentHandler:
             lock = lock_of(place)
         options: dict[str, Any] = {"cwd": str(place), "place": str(lock), "environment": {}}
         options["bytes_max"] = OUTPUT_BYTES_MAX
-        options |= {"chain": conversation.chain, "step": conversation.next_step}
+        options |= {"chain": conversation.chain, "step": conversation.next_step, "arguments": self._fingerprint}
         options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}
         unset = () if self._repository is None else OTHER_REPOSITORY
         run = self._runs.start(claim, command, prompt, session=session, unset=unset, syncs_cwd=True, **options)
-        self._wait(claim, spending, run)
+        self._wait(claim, conversation, spending, run)
         return run
 
-    def _wait(self, claim: Claim, spending: Spending, run: Path) -> None:
+    def _wait(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> None:
         spending.begin(run)
         try:
             self._runs.wait(claim, run)
         except BaseException:
             if not is_locked(run):  # Otherwise a later attempt has taken it over.
-                self._settle(spending, run)
+                self._settle(conversation, spending, run)
             raise
 
-    def _settle(self, spending: Spending, run: Path) -> Report:
-        """Report the cost of a run that has ended, and return its report with that cost."""
+    def _settle(self, conversation: Conversation, spending: Spending, run: Path) -> Report:
+        """Record the arguments and the cost of a run that has ended, and return its report with that cost."""
         report = self._read(run)
+        session = _session_of(report, run)
+        if session is not None and (fingerprint := _started_with(run).get("arguments")):
+            conversation.record_arguments(session, str(fingerprint))
         if not (run / "lock").exists() or ((run / "end.json").exists() and read_end(run).get("cannot_start")):
             report = replace(report, began=False)
-        return replace(report, run_cost_usd=spending.settle(run, report, _session_of(report, run)))
+        return replace(report, run_cost_usd=spending.settle(run, report, session))
 
     def _tools(self, run: Path) -> list[str]:
         """Return the arguments that give the agent the tools of `recovery mcp`, for this run only."""
@@ -343,12 +386,6 @@ class AgentHandler:
         task = self._queue.task(claim.task_id)
         parent = self._queue.task(task.parent) if task and task.parent else None
         return parent.result if parent and isinstance(parent.result, dict) else {}
-
-    def _commit_of_parent(self, claim: Claim) -> str | None:
-        """Go on from where the parent's agent has ended."""
-        commit = self._result_of_parent(claim).get("commit")
-        # Any worker can store a result. If the text began with a dash, git would take it for an option.
-        return commit if isinstance(commit, str) and COMMIT.fullmatch(commit) else None
 
 
 def _started_with(run: Path) -> dict[str, Any]:

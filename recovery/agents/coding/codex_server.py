@@ -30,6 +30,7 @@ def profile(options: Sequence[str]) -> Profile:
         tools=_tools,
         stops={"interrupted": "has interrupted its turn"},
         cancel_seconds=acp.PROFILE.cancel_seconds,
+        applies_new_arguments=True,
     )
 
 

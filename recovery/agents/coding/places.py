@@ -1,4 +1,4 @@
-"""Where an agent works: a git worktree of its own for each task."""
+"""Where an agent works: a git worktree of its own for each task, or a folder that tasks take turns to use."""
 
 from __future__ import annotations
 
@@ -10,16 +10,18 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 import tempfile
+import time
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple
 
-from recovery.agents.programs.runs import read_stream, wait_until
+from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds
+from recovery.agents.coding.uncommitted import unsaved_work
+from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
 from recovery.model.fields import as_title
@@ -29,25 +31,24 @@ from recovery.storage.disk import sync_file_systems, write_synced
 from recovery.storage.settings import data_folder, make_data_folder
 from recovery.worker.loop import logger
 
-QUIET: Final = ("-c", "core.hooksPath=/dev/null", "-c", "commit.gpgsign=false", "-c", "advice.detachedHead=false")
-"""The hooks of a repository are programs that nobody has asked for here."""
-SYNCED: Final = ("-c", "core.fsync=committed,reference,index")
-"""So that a power cut during a commit leaves no branch that names an empty file. Git before 2.36 ignores this."""
-COMMIT: Final = re.compile("[0-9a-f]{40,64}")
 NAME: Final = re.compile(r"[0-9a-f]{12}(-[0-9]{1,9})?")
 SUBJECT_CHARACTERS_MAX: Final = 72
 BRANCH_WORDS_BYTES_MAX: Final = 40
-OTHER_REPOSITORY: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")
-"""With these variables, which a git hook passes on, git would ignore the folder that it is given."""
-AUTHOR: Final = {"GIT_AUTHOR_NAME": "recovery", "GIT_AUTHOR_EMAIL": "recovery@localhost"}
-COMMITTER: Final = {"GIT_COMMITTER_NAME": "recovery", "GIT_COMMITTER_EMAIL": "recovery@localhost"}
+LISTED_FILES_MAX: Final = 100
+NO_CHANGES: Final = "no changes"
 
 
-class Head(NamedTuple):
-    """What a worktree has checked out. `branch` is empty if HEAD is detached."""
+class Changes(NamedTuple):
+    """The commit with a task's work, and the files in which it differs from the task's first commit."""
 
     commit: str
-    branch: str
+    files: list[str]
+
+    def as_result(self) -> dict[str, Any]:
+        """Return the fields that tell the reader of a result what was done."""
+        count = len(self.files)
+        summary = f"{count} file{'' if count == 1 else 's'} changed" if count else NO_CHANGES
+        return {"commit": self.commit, "changes": summary, "changed_files": _listed(self.files)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,10 +82,24 @@ class Worktree:
         """Whether its branch exists."""
         return git(self.repository, "branch", "--list", self.branch) != ""
 
-    def open(self, commit: str | None) -> None:
-        """Create it from a commit, by default HEAD. If an earlier attempt has left it, go on there."""
-        if (self.folder / ".git").exists():
-            return
+    def open(self, commit: str | None) -> bool:
+        """Create it from a commit, by default HEAD, unless its folder or branch exists. Return whether it is new."""
+        is_new = False
+        if not (self.folder / ".git").exists():
+            is_new = self._create(commit)
+        elif self._kept.exists():
+            self._return_to_branch()
+        self._kept.unlink(missing_ok=True)
+        return is_new
+
+    def _return_to_branch(self) -> None:
+        """Check the branch out again in a kept worktree, unless that would drop commits which were made there since."""
+        if not self.has_branch():
+            git(self.folder, "branch", self.branch)
+        if git_succeeds(self.folder, "merge-base", "--is-ancestor", "HEAD", self.branch):
+            git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
+
+    def _create(self, commit: str | None) -> bool:
         self.folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         git(self.repository, "worktree", "prune")
         if commit is not None and not git(self.repository, "rev-list", "--ignore-missing", "--max-count=1", commit):
@@ -97,16 +112,19 @@ class Worktree:
         start = [self.branch] if has_branch else ["-b", self.branch, str(self.folder), commit or "HEAD"]
         write_synced(self._unfinished, "")
         git(self.repository, "worktree", "add", "--quiet", *([str(self.folder), *start] if has_branch else start))
-        sync_file_systems(self.folder, self._git_folder())
+        sync_file_systems(self.folder, common_folder(self.repository))
         self._unfinished.unlink()
+        return not has_branch
 
     @property
     def _unfinished(self) -> Path:
         """The file that exists while the worktree is being made or removed."""
         return self.folder.with_name(f"{self.folder.name}.new")
 
-    def _git_folder(self) -> Path:
-        return self.repository / git(self.repository, "rev-parse", "--git-common-dir")
+    @property
+    def _kept(self) -> Path:
+        """The file that exists while the worktree of a finished task is kept."""
+        return self.folder.with_name(f"{self.folder.name}.kept")
 
     def is_damaged(self) -> bool:
         """Whether a kill or a power cut has left it half made, or so that git cannot read it."""
@@ -115,7 +133,7 @@ class Worktree:
         if not (self.folder / ".git").exists():
             return True
         commands = (("--no-optional-locks", "status", "--porcelain"), ("rev-parse", "--verify", "HEAD^{tree}"))
-        return not all(_succeeds(self.folder, *command) for command in commands)
+        return not all(git_succeeds(self.folder, *command) for command in commands)
 
     def may_have_work(self) -> bool:
         """Whether a damaged worktree may have something that its branch lacks."""
@@ -123,7 +141,7 @@ class Worktree:
 
     def discard(self) -> None:
         """Make room for a new worktree in place of a damaged one."""
-        git_folder = self._git_folder()
+        git_folder = common_folder(self.repository)
         if self.may_have_work():
             kept = self.folder.rename(tempfile.mkdtemp(prefix=f"{self.folder.name}.damaged-", dir=self.folder.parent))
             logger.warning("Warning: A worktree was damaged, and its task begins again. Its files are in %s", kept)
@@ -136,55 +154,72 @@ class Worktree:
                 if not file.name.startswith("tmp") and file.stat().st_size == 0:
                     file.unlink()
         (git_folder / "refs" / "heads" / f"{self.branch}.lock").unlink(missing_ok=True)
-        if not _succeeds(self.repository, "rev-list", "--quiet", "--objects", self.branch, "--not", "HEAD", "--"):
+        if not git_succeeds(self.repository, "rev-list", "--quiet", "--objects", self.branch, "--not", "HEAD", "--"):
             (git_folder / "refs" / "heads" / self.branch).unlink(missing_ok=True)
         self._unfinished.unlink(missing_ok=True)
 
-    def head(self) -> Head:
-        """Return what is checked out."""
-        return Head(git(self.folder, "rev-parse", "HEAD"), git(self.folder, "branch", "--show-current"))
+    def head(self) -> str:
+        """Return the commit that is checked out."""
+        return git(self.folder, "rev-parse", "HEAD")
 
-    def commit(self, message: str) -> None:
+    def fork_point(self) -> str:
+        """Return the last commit that it shares with the repository's own checkout, or else the head of that."""
+        main = git(self.repository, "rev-parse", "HEAD")
+        with suppress(Failed):
+            return git(self.folder, "merge-base", "HEAD", main)
+        return main
+
+    def commit(self, message: str, first_commit: str) -> Changes:
         """Commit what the agent has left. None of its processes may be alive."""
-        self._unlock_index()
-        git(self.folder, "add", "--all")
-        if git(self.folder, "status", "--porcelain"):
-            git(self.folder, "commit", "--quiet", "--no-verify", "--cleanup=whitespace", "--message", message)
-
-    def restore(self, head: Head) -> None:
-        """Take back every change since a commit. Files that git ignores stay."""
-        self._unlock_index()
-        git(
-            self.folder,
-            "checkout",
-            "--quiet",
-            "--force",
-            f"-B{head.branch}" if head.branch else "--detach",
-            head.commit,
-        )
-        git(self.folder, "clean", "--quiet", "--force", "--force", "-d")
-        sync_file_systems(self.folder, self._git_folder())
-
-    def _unlock_index(self) -> None:
-        """A git that was killed has left its lock."""
+        # A git that was killed has left its lock.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
+        git(self.folder, "add", "--all")
+        if not git_succeeds(self.folder, "diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--"):
+            options = ("--quiet", "--no-verify", "--allow-empty", "--cleanup=whitespace")
+            git(self.folder, "commit", *options, "--message", message)
+        commit = self.head()
+        options = ("-r", "-z", "--name-only", "--ignore-submodules=none")
+        return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
-    def close(self, message: str, *, keeps_branch: bool = False) -> dict[str, str]:
-        """Commit what is left, remove the worktree, and return the commit and, if it has anything new, the branch."""
-        self.commit(message)
-        commit, branch = self.head()
+    def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
+        """Remove the worktree, or keep it if it has work that no commit holds. Return what a result says about that.
+
+        The result names the branch only if that has anything new, or if `keeps_branch` is true.
+        """
+        commit = self.head()
+        branch = git(self.folder, "branch", "--show-current")
         if not branch:  # The agent has detached HEAD, and nothing would keep its commits.
             branch = f"{self.branch}-{commit[:12]}"
             git(self.folder, "branch", "--force", branch)
-        sync_file_systems(self._git_folder())  # Also the agent's own commits, before their only other copy goes.
-        write_synced(self._unfinished, "")
-        git(self.repository, "worktree", "remove", "--force", str(self.folder))
-        self._unfinished.unlink()
+        sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
+        result: dict[str, Any] = {}
+        if unsaved := sorted(str(path.relative_to(self.folder)) for path in unsaved_work(self.folder)):
+            write_synced(self._kept, "")
+            git(self.folder, "update-ref", "--no-deref", "HEAD", commit)  # The user may now check the branch out.
+            result = {"kept_worktree": str(self.folder), "uncommitted": _listed(unsaved)}
+        else:
+            write_synced(self._unfinished, "")
+            git(self.repository, "worktree", "remove", "--force", str(self.folder))
+            self._unfinished.unlink()
+        self._remove_expired()
         is_own = branch == self.branch and not keeps_branch
         if is_own and len(git(self.repository, "branch", "--contains", commit).splitlines()) > 1:
             git(self.repository, "branch", "--delete", "--force", self.branch)
-            return {"commit": commit}
-        return {"commit": commit, "branch": branch}
+            return result
+        return result | {"branch": branch}
+
+    def _remove_expired(self) -> None:
+        """Remove the repository's worktrees that have been kept for seven days."""
+        for marker in (data_folder() / "worktrees" / folder_key(self.repository)).glob("*.kept"):
+            if time.time() - marker.stat().st_mtime > KEPT_SECONDS:
+                folder = marker.with_suffix("")
+                if git_succeeds(self.repository, "worktree", "remove", "--force", str(folder)) or not folder.exists():
+                    marker.unlink()
+
+
+def _listed(paths: Sequence[str]) -> list[str]:
+    """Return the first paths as text that JSON can hold."""
+    return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
 
 def subject_of(claim: Claim) -> str:
@@ -217,18 +252,45 @@ def lock_of(place: Path) -> Path:
     return make_data_folder("places") / folder_key(place)
 
 
+def last_run_in(place: Path) -> Path:
+    """Return the folder of the run that has most recently locked a place. Its supervisor has recorded that."""
+    return Path(os.fsdecode(lock_of(place).read_bytes()))
+
+
+@contextmanager
+def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
+    """Keep other tasks out of a folder, from before an agent's turn until after its check.
+
+    A run that has outlived its worker still locks the place. Only the attempt that takes it over may enter then.
+    """
+
+    def try_reserve() -> bool:
+        if not _try_lock(reservation):
+            return False
+        with lock_of(place).open("a") as lock:
+            if _try_lock(lock) or (earlier_run is not None and is_locked(earlier_run)):
+                return True
+        fcntl.flock(reservation, fcntl.LOCK_UN)
+        return False
+
+    with lock_of(place).with_suffix(".reserved").open("a") as reservation:
+        wait_until(try_reserve, math.inf)
+        yield
+
+
+def _try_lock(file: IO[str]) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
 @contextmanager
 def locked(repository: Path) -> Iterator[None]:
     """Open or close one worktree of a repository at a time: git fails if it meets one that is half made."""
-
-    def try_lock() -> bool:
-        with suppress(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return True
-        return False
-
     with (make_data_folder("worktrees") / f"{folder_key(repository)}.lock").open("w") as lock:
-        wait_until(try_lock, math.inf)
+        wait_until(lambda: _try_lock(lock), math.inf)
         yield
 
 
@@ -245,37 +307,3 @@ def checked_repository(path: str) -> Path:
                 f"you trust the repository, run: git config --global --add safe.directory {shlex.quote(owned[1])}"
             ) from error
         raise Misconfigured(f"{path} is no git repository with a commit. Git says: {reason}") from error
-
-
-def git(folder: Path, *arguments: str) -> str:
-    """Run git, and return what it prints. Raises Failed."""
-    environment = {**AUTHOR, **COMMITTER, **os.environ} if not _has_name(folder) else dict(os.environ)
-    environment = {name: value for name, value in environment.items() if name not in OTHER_REPOSITORY}
-    environment["LANGUAGE"] = "en"  # One of its messages is recognised.
-    ran = subprocess.run(
-        ["git", "-C", str(folder), *QUIET, *SYNCED, *arguments],
-        env=environment,
-        capture_output=True,
-        errors="replace",
-        check=False,
-    )
-    if ran.returncode != 0:
-        raise Failed(f"git {arguments[0]} has failed", ran.stderr.strip())
-    return ran.stdout.strip()
-
-
-def _succeeds(folder: Path, *arguments: str) -> bool:
-    try:
-        git(folder, *arguments)
-    except Failed:
-        return False
-    return True
-
-
-def _has_name(folder: Path) -> bool:
-    """Whether git knows who commits."""
-    try:
-        ran = subprocess.run(["git", "-C", str(folder), "config", "user.email"], capture_output=True, check=False)
-    except FileNotFoundError as error:
-        raise Misconfigured("A worktree needs git. Install it first.") from error
-    return ran.returncode == 0

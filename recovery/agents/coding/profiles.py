@@ -69,6 +69,8 @@ class Profile:
     """What it has done if its turn ends for one of these reasons."""
     tested: tuple[str, ...] = ()
     """The releases with which `make hosts` has passed."""
+    applies_new_arguments: bool = False
+    """Whether a resumed session is sure to follow the present arguments, and not those with which it began."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
         """Return the command line."""

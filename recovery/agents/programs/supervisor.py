@@ -12,6 +12,7 @@ standard library. The folder has these files:
 - `bin`, `steps`: for a program that can take steps, the first folder of its PATH, and the files of `step_commands`
 - `end.json`: written last, when no process of the program lives any more, and what it has written is on the disk
 - `check-*`: the same kind of folder for each check of an agent's work
+- `checkout-*`: the commit that is being checked
 """
 
 from __future__ import annotations
@@ -102,10 +103,10 @@ def keep_end(stream: IO[bytes], file: Path) -> None:
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
-    """Lock the place where the program works, if it has one. Return why it must end before."""
+    """Lock the place where the program works, if any, and record this run there. Return why it must end before."""
     if run.get("place") is None:
         return None
-    place = Path(run["place"]).open("w")  # noqa: SIM115 - locked for as long as this process lives
+    place = Path(run["place"]).open("ab", buffering=0)  # noqa: SIM115 - locked for as long as this process lives
     while (why := reason_to_end(folder, run)) is None:
         try:
             fcntl.flock(place, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -113,6 +114,8 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
             time.sleep(POLL_SECONDS)
         else:
             run["locked"] = place
+            place.truncate(0)
+            place.write(os.fsencode(folder))
             return None
     return why
 

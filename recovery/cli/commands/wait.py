@@ -37,6 +37,7 @@ from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
 """When to say what a task still waits for."""
+SHOWN_FILES_MAX: Final = 10
 Timeout = Annotated[
     float, typer.Option(metavar="TIME", parser=duration(), help="Stop waiting after this long, like 10m.")
 ]
@@ -77,12 +78,28 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
 def agent_remarks(task: Task) -> Iterator[str]:
     """Yield what a person must know beside an agent's answer."""
     result = task.result if isinstance(task.result, dict) else {}
+    if isinstance(result.get("changes"), str) and "answer" in result:
+        yield f"Changes: {one_line(result['changes'])}"
+        yield from _file_lines(result.get("changed_files"))
     if isinstance(result.get("branch"), str):
         yield f"Branch: {one_line(result['branch'])}"
+    if isinstance(result.get("commit"), str) and "answer" in result:
+        yield f"Commit: {one_line(result['commit'])}"
     if isinstance(result.get("check"), str) and "answer" in result:
         yield f"Passed: {one_line(result['check'])}"
+    if isinstance(result.get("kept_worktree"), str):
+        yield f"Kept for 7 days: {one_line(result['kept_worktree'])}"
+        yield "The commit lacks this work:"
+        yield from _file_lines(result.get("uncommitted"))
     if isinstance(tools := result.get("denied_tools"), list) and tools:
         yield f"Denied tools: {one_line(', '.join(map(str, tools)))}. The work may be incomplete."
+
+
+def _file_lines(paths: object) -> Iterator[str]:
+    if isinstance(paths, list):
+        yield from (f"  {one_line(str(path))}" for path in paths[:SHOWN_FILES_MAX])
+        if len(paths) > SHOWN_FILES_MAX:
+            yield "  and more"
 
 
 def result_text(task: Task) -> str:

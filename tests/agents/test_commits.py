@@ -1,0 +1,363 @@
+"""A check judges a commit, and work that no commit holds is kept (15.16 and 15.18 to 15.24)."""
+
+import os
+import random
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from recovery import Misconfigured, Queue, migrate
+from recovery.agents.coding.agent import AgentHandler
+from recovery.worker import Worker
+from tests.agents.test_agents import git
+from tests.plugins.commands import wait_for
+
+CLAUDE = """#!/bin/sh
+cat > "$HOME/prompt"; echo "$5" >> "$HOME/flags"; pwd > "$HOME/place"
+. "$HOME/turn" >&2
+echo '{"type": "result", "subtype": "success", "result": "Done."}'
+"""
+GIT_CONFIG = '[user]\nname = me\nemail = me@example.org\n[protocol "file"]\nallow = always\n'
+WITH_SUBMODULE = "git submodule update -q --init"
+
+
+class Shop:
+    """A repository with a submodule, and a stand-in agent that runs a given script in it."""
+
+    def __init__(self, home, queue):
+        self.home = home
+        self.queue = queue
+        self.folder = home / "shop"
+        for name in ("library", "shop"):
+            git(home, "init", "-q", name)
+            (home / name / "README").write_text("first\n")
+            (home / name / ".gitignore").write_text("lib/\nbuild/\nnode_modules/\n.venv/\n*.env\n__pycache__/\n")
+        self.commit(home / "library")
+        git(self.folder, "submodule", "add", "-q", str(home / "library"), "library")
+        self.commit(self.folder)
+
+    def commit(self, folder):
+        git(folder, "add", "--all")
+        git(folder, "commit", "-qm", "By hand")
+
+    def send(self, **options):
+        return self.queue.send("default", {"prompt": "Work."}, **options).task_id
+
+    def work(self, script=None, arguments=(), **options):
+        """Make one attempt, without waiting for a backoff."""
+        if script is not None:
+            (self.home / "turn").write_text(script)
+        if "folder" not in options:
+            options["repository"] = str(self.folder)
+        with self.queue.engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE tasks SET available_at = 1 WHERE state = 'pending'")
+        Worker(self.queue, AgentHandler(self.queue, "claude", arguments, **options)).run(once=True)
+
+    def task(self, script, **options):
+        task_id = self.send()
+        self.work(script, **options)
+        return self.queue.task(task_id)
+
+    def read(self, name):
+        return (self.home / name).read_text().strip()
+
+
+@pytest.fixture
+def shop(tmp_path, monkeypatch):
+    (tmp_path / "claude").write_text(CLAUDE)
+    (tmp_path / "claude").chmod(0o700)
+    (tmp_path / ".gitconfig").write_text(GIT_CONFIG)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    url = f"sqlite:///{tmp_path}/queue.db"
+    migrate(url)
+    with Queue.open(url, principal="me") as queue:
+        yield Shop(tmp_path, queue)
+
+
+def test_15_18_a_check_does_not_see_an_ignored_source_file(shop):
+    task = shop.task("mkdir -p app/lib; touch app/lib/money.py", check="test -e app/lib/money.py")
+    assert "the check has failed" in task.last_error
+    assert Path(shop.read("place"), "app/lib/money.py").exists()
+
+
+def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop):
+    script = f"""{WITH_SUBMODULE}
+        mkdir -p web/node_modules library/node_modules lib/vendor web/ui; touch web/ui/index.js test.env lib/other
+        echo kept | tee web/node_modules/a library/node_modules/b lib/vendor/c; ln -s "$PWD/web/ui" web/node_modules/ui
+    """
+    check = f"""test -z "$(git status --porcelain)"
+        cat web/node_modules/a library/node_modules/b lib/vendor/c library/README test.env
+        test ! -e lib/other
+        {WITH_SUBMODULE}
+        echo changed | tee web/node_modules/a web/node_modules/ui/index.js library/README README
+        git -C library commit -qam Litter && git commit -qam Litter"""
+    result = shop.task(script, check=check, check_copy=["*.env"]).result
+    assert result["changed_files"] == ["web/ui/index.js"]
+    assert result["uncommitted"] == ["lib/other", "test.env"]
+    kept = Path(result["kept_worktree"])
+    assert (kept / "web/node_modules/a").read_text() == "kept\n"
+    assert git(kept, "status", "--porcelain") == ""
+    assert "Litter" not in git(shop.folder, "log", "--all")
+    assert not list(shop.home.glob("data/recovery/runs/*/checkout-*"))
+
+
+@pytest.mark.slow
+def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, caplog):
+    script = f"""mkdir -p src/cart/lib; touch src/cart/__init__.py src/cart/lib/money.py
+        {sys.executable} -m venv --without-pip .venv
+        echo "$PWD/src" > "$(echo .venv/lib/python*/site-packages)/cart.pth"
+        printf '#!%s\\nimport cart\\nimport cart.lib.money\\n' "$PWD/.venv/bin/python" > .venv/bin/tests
+        chmod +x .venv/bin/tests
+    """
+    task = shop.task(script, check=".venv/bin/tests")
+    assert "No module named 'cart.lib'" in task.last_error
+    assert "Warning" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("prefix", "warns"), [("", True), ("PYTHONPATH=src ", False)])
+def test_15_22_a_python_that_imports_the_project_from_elsewhere_gets_a_warning(shop, monkeypatch, prefix, warns):
+    (shop.folder / "src/cart").mkdir(parents=True)
+    (shop.folder / "src/cart/__init__.py").touch()
+    shop.commit(shop.folder)
+    monkeypatch.setenv("PYTHONPATH", str(shop.folder / "src"))
+    task = shop.task("", check=f"{prefix}{sys.executable} -c 'import cart'")
+    assert task.state == "done"
+    assert (f"imports cart from {shop.folder}" in shop.queue.logs(task.task_id).output) == warns
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("check", "passes"),
+    [
+        ("false\ntrue", False),
+        ("false && true\ntrue", False),
+        ("! true\ntrue", False),
+        ("for word in a; do\n  false\n  true\ndone", False),
+        ("false; true", True),
+        ("# Comment\nfalse ||\n  true\n\ntest a = \\\n a\ngrep -c . <<END | grep -qx 2\na\nb\nEND\n", True),
+        ('case a in\n  a)\n    true\n    ;;\nesac\nif false\nthen\n  false\nfi\ntest "a\nb" = "a\nb"', True),
+    ],
+)
+def test_15_18_a_command_of_several_lines_fails_if_one_does(shop, check, passes):
+    task = shop.task("", check=check, folder=str(shop.folder))
+    assert (task.state == "done") == passes, task.last_error
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "[::1]"])
+def test_15_18_the_queues_url_is_hidden_in_any_spelling(shop, open_queue, monkeypatch, host):
+    queue = open_queue(principal="me")
+    url = queue.engine.url
+    if url.get_backend_name() == "sqlite":
+        monkeypatch.setenv("OWN_URL", f"sqlite+aiosqlite:///{url.database}")
+    else:
+        monkeypatch.setenv("OWN_URL", f"postgres://me@{host}:{url.port or url.query.get('port', 5432)}/{url.database}")
+    monkeypatch.setenv("OTHER_URL", f"postgres://me@{host}/tests")
+    (shop.home / "turn").touch()
+    task_id = queue.send("default", {}).task_id
+    check = 'test -z "$OWN_URL" && test -n "$OTHER_URL"'
+    Worker(queue, AgentHandler(queue, "claude", folder=str(shop.folder), check=check)).run(once=True)
+    assert queue.task(task_id).state == "done"
+
+
+@pytest.mark.parametrize("options", [{"check_copy": ["lib"]}, {"check": "true", "check_copy": ["../lib"]}])
+def test_15_18_a_wrong_check_copy_is_refused(shop, options):
+    with pytest.raises(Misconfigured, match="--check-copy"):
+        shop.work(**options)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("program", "attempts"), [(".venv/bin/tests", 0), ("./tests", 1)])
+def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_it(shop, program, attempts):
+    (shop.folder / ".venv/bin").mkdir(parents=True)
+    (shop.folder / program).touch(mode=0o700)
+    git(shop.folder, "add", "--all")
+    git(shop.folder, "commit", "-q", "--allow-empty", "-m", "Tests")
+    assert shop.task("rm -f tests", check=program).attempts == attempts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("check", "name"), [("kill -9 $$", "SIGKILL"), ("sh -c 'kill $$'; exit $?", "SIGTERM")])
+def test_15_20_the_agent_and_the_operator_learn_that_a_check_was_killed(shop, check, name):
+    task = shop.task("", check=check)
+    assert task.last_error.startswith(f"the check was killed by {name}")
+    shop.work(check="true")
+    assert f"it was killed by {name}" in shop.read("prompt")
+
+
+@pytest.mark.slow
+def test_15_21_a_fix_made_by_hand_is_kept(shop):
+    task = shop.task("touch draft", check="kill -9 $$")
+    worktree = Path(shop.read("place"))
+    (worktree / "mended").touch()
+    shop.commit(worktree)
+    (worktree / "notes").touch()
+    shop.work(check="test -e mended")
+    assert shop.queue.task(task.task_id).result["changed_files"] == ["draft", "mended", "notes"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "uncommitted"),
+    [
+        (f"{WITH_SUBMODULE}; mkdir build __pycache__ node_modules; touch build/a __pycache__/b node_modules/c", None),
+        ("mkdir -p web/build; touch web/package.json web/build/index.js", None),
+        ("mkdir -p app/build; touch app/build/steps.py", ["app/build/steps.py"]),
+        (f"{WITH_SUBMODULE}; echo new > library/README", ["library/README"]),
+        (f"{WITH_SUBMODULE}; touch library/local.env", ["library/local.env"]),
+        (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New", ["library"]),
+        (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; {WITH_SUBMODULE}", ["library"]),
+        ("touch library/new", ["library/new"]),
+        ("git init -q tool; git -C tool commit -q --allow-empty -m New", ["tool"]),
+    ],
+)
+def test_15_21_a_worktree_is_kept_only_for_work_that_no_commit_holds(shop, script, uncommitted):
+    result = shop.task(script).result
+    assert result.get("uncommitted") == uncommitted
+    assert Path(shop.read("place")).exists() == (uncommitted is not None)
+
+
+@pytest.mark.slow
+def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(shop):
+    first = shop.task("touch cart local.env")
+    kept = Path(first.result["kept_worktree"])
+    git(shop.folder, "switch", "-q", first.result["branch"])
+    (shop.folder / "reviewed").touch()
+    shop.commit(shop.folder)
+    git(shop.folder, "switch", "-q", "-")
+    second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
+    shop.work("touch footer", check="test -e reviewed")
+    second = shop.queue.task(second_id).result
+    assert second["changed_files"] == ["footer"]
+    assert second["branch"] == first.result["branch"]
+    assert second["kept_worktree"] == str(kept)
+    for days in (6.9, 7.1):
+        kept_at = time.time() - days * 86_400
+        os.utime(kept.with_suffix(".kept"), (kept_at, kept_at))
+        shop.task("")
+        assert kept.exists() == (days < 7)
+    assert git(shop.folder, "rev-parse", second["branch"]).strip() == second["commit"]
+
+
+def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):
+    result = shop.task("", check="true").result
+    assert result["changed_files"] == []
+    shop.queue.send("default", result)
+    shop.work()
+    assert '"changes":"no changes"' in shop.read("prompt")
+    assert result["commit"] in shop.read("prompt")
+
+
+@pytest.mark.slow
+def test_15_23_a_result_names_the_commit_that_was_checked(shop):
+    result = shop.task("touch cart", check='touch "$(cat ~/place)/late"').result
+    assert result["changed_files"] == ["cart"]
+    assert result["uncommitted"] == ["late"]
+
+
+@pytest.mark.slow
+def test_15_24_no_task_gets_between_an_answer_and_its_check(shop):
+    (shop.home / "turn").write_text("echo turn >> ~/order")
+    options = {"folder": str(shop.folder), "check": "sleep 0.2; echo check >> ~/order"}  # Time to get in between.
+    for _ in range(4):
+        shop.send()
+    workers = [threading.Thread(target=shop.work, kwargs=options) for _ in range(4)]
+    for worker in workers:
+        worker.start()
+    wait_for(lambda: not any(worker.is_alive() for worker in workers))
+    assert shop.read("order").split() == ["turn", "check"] * 4
+
+
+@pytest.mark.slow
+def test_15_24_a_repeated_check_does_not_judge_the_work_of_another_task(shop):
+    folder = str(shop.folder)
+    first = shop.task("echo wrong > answer", folder=folder, check="./missing")
+    shop.send(priority=1)
+    shop.work("echo right > answer", folder=folder)
+    shop.work(folder=folder, check="grep -q right answer")
+    assert "another task has worked in the folder" in shop.queue.task(first.task_id).last_error
+
+
+def test_15_16_other_arguments_begin_a_new_session(shop):
+    task_id = shop.task("", arguments=["--model", "large"], folder=str(shop.folder)).task_id
+    for model in ("large", "small"):
+        task_id = shop.queue.continue_task(task_id, {"prompt": "More."}).task_id
+        shop.work(arguments=["--model", model], folder=str(shop.folder))
+    assert shop.read("flags").split() == ["--session-id", "--resume", "--session-id"]
+    assert "Work." in shop.read("prompt")
+    assert "new session" in shop.queue.logs(task_id).output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_known", "flag"), [(True, "--session-id"), (False, "--resume")])
+def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(shop, is_known, flag):
+    task_id = shop.task("", arguments=["--model", "large"], folder=str(shop.folder)).task_id
+    for record in () if is_known else shop.home.glob("data/recovery/conversations/*.arguments"):
+        record.unlink()
+    shop.queue.continue_task(task_id, {"prompt": "More."})
+    shop.work(folder=str(shop.folder))
+    assert shop.read("flags").split()[-1] == flag
+
+
+def random_turn(rng, names):
+    """Return a script that writes each name into a file of that name. The check needs some of these files."""
+    lines = []
+    for name in names:
+        folder = rng.choice([".", "app", "app", "app/lib", "app/build", "library", "library", "library/lib", "tool"])
+        if folder.startswith("library") and rng.random() < 0.8:
+            lines.append(WITH_SUBMODULE)
+        if folder == "tool":
+            lines.append("git init -q tool; git -C tool commit -q --allow-empty -m Tool")
+        lines.append(f"mkdir -p {folder}; echo {name} > {folder}/{name}")
+        if rng.random() < 0.4:
+            lines.append(f"echo {folder}/{name} >> README")
+        if rng.random() < 0.5:
+            lines.append(f"git -C {folder} add --all; git -C {folder} commit -qm {name}")
+        if rng.random() < 0.1:
+            lines.append("git checkout -q --detach")
+    return "\n".join(lines)
+
+
+def is_in_a_commit(repository, name):
+    return git(repository, "log", "--all", "--format=%H", "--", f"*{name}") != ""
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8)),
+        *(pytest.param(seed, marks=pytest.mark.release(part="soaks")) for seed in range(8, 60)),
+    ],
+)
+def test_15_21_a_done_commit_passes_or_its_worktree_is_kept_and_no_file_is_lost(shop, seed):
+    rng = random.Random(seed)
+    check = (
+        "touch litter; ! rm ~/kill 2>/dev/null || kill -9 $$; for f in $(tail -n +2 README); do cat $f || exit; done"
+    )
+    task_id = shop.send(max_attempts=3)
+    names = []
+    while shop.queue.task(task_id).ended_at is None:
+        if rng.random() < 0.3:
+            (shop.home / "kill").touch()
+        new_names = [f"source-{len(names) + number}.py" for number in range(rng.randint(1, 3))]
+        names += new_names
+        shop.work(random_turn(rng, new_names), check=check)
+    task = shop.queue.task(task_id)
+    worktree = Path(shop.read("place"))
+    if task.state == "done":
+        assert worktree.exists() == ("kept_worktree" in task.result)
+        assert "litter" not in task.result["changed_files"]
+    if not worktree.exists():
+        git(shop.home, "clone", "-q", "shop", "fresh")
+        git(shop.home / "fresh", "checkout", "-q", task.result["commit"])
+        git(shop.home / "fresh", "submodule", "update", "-q", "--init")
+        assert subprocess.run(check, shell=True, cwd=shop.home / "fresh", check=False).returncode == 0
+    for name in names:
+        repositories = [shop.folder, *(link.parent for link in worktree.glob("*/.git"))]
+        assert any(worktree.rglob(name)) or any(is_in_a_commit(folder, name) for folder in repositories), name
