@@ -3,6 +3,7 @@
 With `session=True`, recovery commits the UPDATE together with the task's result. The other queues commit it by itself,
 so a crash can repeat it. Their "session" row runs the same function with a SQLAlchemy session, and their "async" rows
 send only the one statement, on the worker's own connection. The ratio is the speed of recovery divided by theirs.
+It is the median of the rounds' ratios, and so can differ from the ratio of the rates in the table.
 
 A proxy counts the round trips in a separate run. Those of a send are what it adds to a request that stores an order in
 a transaction. Connections are those that the worker has open after the backlog.

@@ -95,9 +95,7 @@ class ShortPaths(Repository):
         return row
 
     def finish_for_caller(self, end: End) -> bool:
-        """End a usual task in a caller's transaction. Return False, and change nothing, for any other task."""
-        if not (allows_short_paths(self.backend) and may_end(end.claim)):
-            return False
+        """End a task that `may_end` in a caller's transaction. Return False, and change nothing, if it is unusual."""
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
 

@@ -107,7 +107,7 @@ class SessionSavepoints(Savepoints):
 
     def _announce_changes(self) -> None:
         """Wait for the session's commit: on PostgreSQL, transactions with a NOTIFY commit one at a time."""
-        if self._backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
+        if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
             super()._announce_changes()  # The owner of that connection decides when it commits.
         elif changed := topics.pop_changed(self.connection):
             if self._session not in _unannounced:

@@ -118,6 +118,28 @@ def test_9_12_an_engine_that_prepares_every_statement(queue, database_url, count
     assert count_notices() == 1
 
 
+def test_9_12_a_time_limit_at_the_end_of_a_notice_leaves_no_connection_in_autocommit(queue, monkeypatch):
+    engine = sa.create_engine(queue.engine.url)
+    set_autocommit = psycopg.Connection._set_autocommit
+
+    def interrupt_the_switch_back(connection, value):
+        if not value and connection.autocommit:
+            raise TimeoutError
+        set_autocommit(connection, value)
+
+    with Session(engine) as session:
+        queue.on(session).send("mail", {})
+        with monkeypatch.context() as patch:
+            patch.setattr(psycopg.Connection, "_set_autocommit", interrupt_the_switch_back)
+            with pytest.raises(TimeoutError):
+                session.commit()
+    with Session(engine) as session:
+        queue.on(session).send("mail", {})
+        session.rollback()
+    engine.dispose()
+    assert len(queue.tasks()) == 1
+
+
 @each_driver
 @pytest.mark.parametrize("kind", [asyncio.CancelledError, TimeoutError])
 def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_url, monkeypatch, driver, kind):

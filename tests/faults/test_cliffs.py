@@ -13,6 +13,7 @@ import sqlalchemy as sa
 
 from recovery import App, Message, Queue, migrate, open_engine
 from recovery.handlers import Later, Permanent
+from recovery.model.exchange import Demand, Exchange
 from recovery.testing import run_claimable
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.queues import SETTINGS
@@ -138,6 +139,18 @@ def test_3_3_dead_rows_are_read_once_a_second(busy, engine, database_url):
             assert [busy.claim("w").payload["n"] for _ in range(10)] == list(range(100, 110))
     report.dispose()
     assert len(found) == 1
+
+
+@only_postgresql
+def test_3_3_queues_with_a_backlog_are_claimed_without_a_lookup(busy, engine):
+    """The lookup would read the dead rows of a priority that has drained."""
+    demands = [Demand((name,), 1) for name in ("default", "mail", "index")]
+    for name in ("mail", "index"):
+        busy.send_all([Message(name, {}) for _ in range(120)])
+        busy.claim_batch("w", 100, [name])
+    with statements(engine) as sent:
+        assert len(busy.runtime.exchange(Exchange("w", demands=demands)).claims) == 3
+    assert not any("has_work" in str(statement.compile(engine)) for statement in sent)
 
 
 @only_postgresql

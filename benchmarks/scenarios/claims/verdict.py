@@ -10,7 +10,7 @@ from ...harness.workers import WORK
 from .distant import REAL, SKIPPING, STRATEGIES, WAITING
 
 NOTHING_LOST = "No task was lost or claimed twice"
-BUSY_FACTOR = 2
+BUSY_FACTOR = 1.25
 """If one row's round trips take so many times as long as another's, they have waited for the processor."""
 
 
@@ -23,14 +23,16 @@ def conclusion(points: Sequence[Point]) -> str:
 
 
 def _judge_distant(points: Sequence[Point]) -> str:
-    most = max(point["workers"] for point in points)
+    largest_counts = sorted({point["workers"] for point in points}, reverse=True)[:2]
+    fair_counts = [count for count in largest_counts if _is_fair(points, count)]
+    most = (fair_counts or largest_counts)[0]
     crowded = [point for point in points if point["workers"] == most]
     skipping = _rates(crowded, worker=SKIPPING)
     distance_ms = median(point["round_trip_ms"] for point in crowded)
-    trips_ms = [median(point["round_trip_ms"] for point in crowded if point["worker"] == name) for name in STRATEGIES]
     doubt = ""
-    if max(trips_ms) > BUSY_FACTOR * min(trips_ms):
-        doubt = f", but this machine was too busy for a fair comparison: round trips took up to {max(trips_ms):.0f} ms"
+    if not fair_counts:
+        longest_ms = max(_round_trips_ms(points, most))
+        doubt = f", but this machine was too busy for a fair comparison: round trips took up to {longest_ms:.0f} ms"
     return (
         f"With {_counted(most, 'worker')} and {points[0]['database']} {distance_ms:.1f} ms away, SKIP LOCKED "
         f"{_compare(skipping, _rates(crowded, worker=WAITING), 'FOR UPDATE')}. "
@@ -38,6 +40,17 @@ def _judge_distant(points: Sequence[Point]) -> str:
         f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}. "
         f"{NOTHING_LOST}{doubt}."
     )
+
+
+def _round_trips_ms(points: Sequence[Point], workers: int) -> list[float]:
+    """Return the median round trip of each way to claim, with this many workers."""
+    rows = [point for point in points if point["workers"] == workers]
+    return [median(point["round_trip_ms"] for point in rows if point["worker"] == name) for name in STRATEGIES]
+
+
+def _is_fair(points: Sequence[Point], workers: int) -> bool:
+    trips_ms = _round_trips_ms(points, workers)
+    return max(trips_ms) <= BUSY_FACTOR * min(trips_ms)
 
 
 def _judge_sqlite(points: Sequence[Point]) -> str:
