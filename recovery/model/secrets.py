@@ -12,7 +12,7 @@ from recovery.model.messages import FUNCTION_KEY
 MASK: Final = "***"
 SECRET_NAME: Final = re.compile(
     r"pass(word|wd|phrase|code)|pwd|secret(?!ar)|token(?!i[sz]e)|(api|access|private|signing).?key|credential"
-    r"|authorization|(^|_)(pass|auth)$",
+    r"|authorization|cookie|(^|[^a-z]|(?-i:(?<=[a-z])(?=[A-Z])))(pass|auth)$",
     re.IGNORECASE,
 )
 MEMBER_NAME: Final = re.compile(r'"(?P<name>[^"]*)": ?')

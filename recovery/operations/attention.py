@@ -158,9 +158,12 @@ def pause_text(pause: WorkerPause) -> str:
 def _blocked(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus], backlogs: Backlogs) -> Iterator[Concern]:
     for status in queues:
         if status.waiting and (why := obstacle(status, workers)):
-            sentence = f"{status.waiting} waiting in {status.queue!r}, but {why.reason}"
+            backlog, *keys = backlogs.of_queue(status)
+            is_mostly_one_key = keys and 2 * keys[0].size > backlog.size
+            about_key = f", most of them for the key {keys[0].key!r}" if is_mostly_one_key else ""
+            sentence = f"{backlog.size} waiting in {status.queue!r}{about_key}, but {why.reason}"
             command = why.command or backlogs.worker_command(status.queue)
-            yield Concern(why.kind, status.waiting, sentence, command, status.queue)
+            yield Concern(why.kind, backlog.size, sentence, command, status.queue)
 
 
 def _ignored_limits(queues: Sequence[QueueStatus], workers: Sequence[WorkerStatus]) -> Iterator[Concern]:

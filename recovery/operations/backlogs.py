@@ -16,10 +16,11 @@ from recovery.model.overview import Concern
 from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import suggested, suggested_app
 from recovery.model.workload import busy_text, slots_of
-from recovery.operations.growth import STEP_SECONDS, STEPS, History
+from recovery.operations.growth import STEP_SECONDS, History
 from recovery.operations.sampling import Sample, complete_sample, first_claimed_at, is_work, waiting_since
 from recovery.operations.workload import MINUTE, WorkloadRepository
 from recovery.repositories.base import Repository, first_by
+from recovery.repositories.keys import SEPARATOR
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.backends.sql import rounded_down
 from recovery.storage.schema import in_state
@@ -28,6 +29,8 @@ BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
 RECENT_SECONDS: Final = 900
 SLOTS_FACTOR_MAX: Final = 10
+SAMPLED_SHARE_MIN: Final = 0.1
+"""If a backlog has a smaller share of all tasks, a thin sample says too little about it."""
 
 
 class Backlog(NamedTuple):
@@ -36,7 +39,6 @@ class Backlog(NamedTuple):
     size: int
     oldest_at: float
     key: str | None = None
-    first_number: int | None = None
 
 
 class Backlogs(Repository):
@@ -49,11 +51,7 @@ class Backlogs(Repository):
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
         """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
-        queue_backlog = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
-        keys = []
-        if status.blocked > status.event_waits and (lines := self._lines(status.queue)):
-            blocked, *keys = lines
-            queue_backlog = Backlog(queue_backlog.size + blocked.size, min(queue_backlog.oldest_at, blocked.oldest_at))
+        queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
         backlogs = [queue_backlog, *keys]
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
@@ -65,29 +63,32 @@ class Backlogs(Repository):
                 yield Concern(kind, count, f"{sentence}. {cause[0].upper()}{cause[1:]}", command, status.queue)
                 return
 
-    def _lines(self, queue: str) -> list[Backlog]:
-        """Return all due tasks that wait for their key, those of the largest key, and those of the busiest lately."""
+    def of_queue(self, status: QueueStatus) -> list[Backlog]:
+        """Return the backlog of a queue, followed by those of its largest key and of its busiest key lately."""
+        claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
+        if status.blocked <= status.event_waits:
+            return [claimable]
         tasks = self.tables.tasks
         size = sa.func.count()
         oldest_at = sa.func.min(tasks.c.available_at)
         recent_size = size.filter(tasks.c.available_at > self.now - RECENT_SECONDS)
+        is_counted = self._has_busy_key(status.queue)
         by_key = sa.select(
             size.label("size"),
             oldest_at.label("oldest_at"),
             tasks.c.key,
-            sa.func.min(tasks.c.number).label("first_number"),
-            sa.func.sum(size).over().label("total_size"),
-            sa.func.min(oldest_at).over().label("total_oldest_at"),
+            sa.func.sum(size).filter(is_counted).over().label("total_size"),
+            sa.func.min(oldest_at).filter(is_counted).over().label("total_oldest_at"),
             sa.func.row_number().over(order_by=(size.desc(), tasks.c.key)).label("rank"),
             sa.func.row_number().over(order_by=(recent_size.desc(), tasks.c.key)).label("recent_rank"),
         )
-        lines = by_key.where(self._is_blocked(queue, None)).group_by(tasks.c.key).subquery()
+        lines = by_key.where(self._is_blocked(status.queue)).group_by(tasks.c.key).subquery()
         leaders = sa.select(lines).where((lines.c.rank == 1) | (lines.c.recent_rank == 1)).order_by(lines.c.rank)
         rows: Any = self.execute(leaders).all()
-        if not rows:
-            return []
-        total = Backlog(int(rows[0].total_size), rows[0].total_oldest_at)
-        return [total, *(Backlog(row.size, row.oldest_at, row.key, row.first_number) for row in rows)]
+        total = claimable
+        if rows and rows[0].total_size:
+            total = Backlog(claimable.size + int(rows[0].total_size), min(claimable.oldest_at, rows[0].total_oldest_at))
+        return [total, *(Backlog(row.size, row.oldest_at, row.key) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
@@ -116,17 +117,29 @@ class Backlogs(Repository):
         factor = growth.arrival_rate / growth.start_rate if growth.start_rate else SLOTS_FACTOR_MAX
         return kinds.FALLING_BEHIND, backlog.size, sentence, factor
 
-    def _is_blocked(self, queue: str, key: str | None) -> sa.ColumnElement[bool]:
-        """Whether a task is due, but waits for this key, or for any."""
+    def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
+        """Whether a task is due, but waits for its key."""
         tasks = self.tables.tasks
-        has_key = tasks.c.key.is_not(None) if key is None else tasks.c.key == key
-        return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & has_key & (tasks.c.available_at <= self.now)
+        is_due = tasks.c.available_at <= self.now
+        return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
+
+    def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
+        """Whether the task that has a task's key is running or claimable. More workers do not help one that sleeps."""
+        keys = self.tables.task_keys
+        holder = self.tables.tasks.alias("holder")
+        name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
+        is_claimable = (holder.c.state == states.PENDING) & (holder.c.available_at <= self.now)
+        is_busy = sa.select(is_claimable | (holder.c.state == states.RUNNING))
+        is_busy = is_busy.where(keys.c.name == name, holder.c.number == keys.c.holder).correlate(self.tables.tasks)
+        return is_busy.scalar_subquery()
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
         """Return conditions that together choose the tasks of a backlog. Each has an index."""
         tasks = self.tables.tasks
+        if key is not None:
+            return [self._is_blocked(queue) & (tasks.c.key == key)]
         is_claimable = in_state(tasks, states.PENDING) & (tasks.c.queue == queue) & (tasks.c.available_at <= self.now)
-        return [self._is_blocked(queue, key), *([is_claimable] if key is None else [])]
+        return [self._is_blocked(queue) & self._has_busy_key(queue), is_claimable]
 
     def _history(self, queue: str, backlog: Backlog) -> History:
         """Count the waiting tasks exactly, and the waits that are over from a sample.
@@ -134,21 +147,33 @@ class Backlogs(Repository):
         Of a task that has run several times, the first wait and the last one count, but not its sleep in between.
         """
         tasks = self.tables.tasks
-        history = History()
+        history = History(self.now - backlog.oldest_at)
         since = waiting_since(tasks)
+        last_number = self._workload.last_number
+        first_waiting = last_number
         for is_waiting in self._waiting(queue, backlog.key):
             self._add(history, complete_sample(tasks, is_waiting), since, sa.cast(sa.null(), sa.Double), sa.true())
+            lowest = self.execute(sa.select(sa.func.min(tasks.c.number + 0)).where(is_waiting)).scalar()
+            first_waiting = min(first_waiting, lowest or last_number)
         is_member = (tasks.c.queue.concat("") == queue) & is_work(tasks)
         if backlog.key is not None:
             is_member &= tasks.c.key.concat("") == backlog.key
-        earliest = self.now - STEPS * STEP_SECONDS
+        earliest = self.now - history.steps * STEP_SECONDS
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
         first_claim = first_claimed_at(self.tables)
         has_waited_before = is_member & (tasks.c.available_at > tasks.c.received_at) & (first_claim > earliest)
-        for sample in self._workload.samples(below=backlog.first_number):
-            self._add(history, sample, since, left_at, has_left)
+        # The tasks that have started most recently are those just before the first one that still waits.
+        tops = [first_waiting - 1] if backlog.key is not None else [last_number, first_waiting - 1]
+        share = backlog.size / (last_number - first_waiting + 1)
+        samples = self._workload.samples_from(tops, self._workload.exact_count(share))
+        exact_ages = []
+        for sample in samples:
+            start_ages = self._add(history, sample, since, left_at, has_left)
+            exact_ages += [] if sample.is_estimate else start_ages
             self._add(history, sample, tasks.c.received_at, first_claim, has_waited_before)
+        if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
+            history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         return history
 
     def _add(
@@ -158,15 +183,17 @@ class Backlogs(Repository):
         since: sa.ColumnElement[Any],
         left_at: sa.ColumnElement[Any],
         condition: sa.ColumnElement[bool],
-    ) -> None:
+    ) -> list[int]:
+        """Add the tasks of a sample that meet a condition. Return how many steps ago they have started."""
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
         rows = sample.restrict(sa.select(arrival_age, start_age).where(condition)).subquery().c
         counts = sa.select(sa.func.sum(rows.weight), rows.arrival_age, rows.start_age)
-        groups: Any = self.execute(counts.group_by(rows.arrival_age, rows.start_age))
+        groups: Any = self.execute(counts.group_by(rows.arrival_age, rows.start_age)).all()
         for count, *ages in groups:
             history.add(count, *ages)
             history.is_estimate |= sample.is_estimate
+        return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
     def _expiring(self, queue: str, backlog: Backlog, rate: float) -> int:
         """Estimate how many tasks of a backlog will expire if so many start each second, in order."""
@@ -199,7 +226,7 @@ class Backlogs(Repository):
         if key is not None:
             about_key = "Tasks with the same key run one at a time"
             about_key += "" if key is backlog else f", and {key.key!r} has the most: {key.size}"
-        ending = about_key and f". {about_key}"
+        ending = f". {about_key}" if key is not None and key.size >= BEHIND_TASKS_MIN else ""
         if status.limit is not None and status.limit.reason is not None:
             return status.limit.reason + ending, suggested("limit", status.queue)
         slots = slots_of(status.queue, workers)

@@ -7,12 +7,14 @@ reaching new highs.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
 STEP_SECONDS: Final = 15
-STEPS: Final = 24 * 3_600 // STEP_SECONDS
+DAY_STEPS: Final = 24 * 3_600 // STEP_SECONDS
+STEPS_MAX: Final = 14 * DAY_STEPS
+WAITS_COVERED: Final = 4
+"""A history is this many times as long as the oldest wait, so that it has several batches even if they are nightly."""
 MINUTE_STEPS: Final = 60 // STEP_SECONDS
 GROWTH_STEPS_MIN: Final = 2 * MINUTE_STEPS - 1
 GAP_FACTOR: Final = 1.5
@@ -28,35 +30,42 @@ class Growth(NamedTuple):
     start_rate: float
 
 
-@dataclass(slots=True)
 class History:
-    """How many tasks joined and left a backlog in each step of the last day, oldest first."""
+    """How many tasks joined and left a backlog in each step, oldest first. It covers at least a day."""
 
-    arrived: list[float] = field(default_factory=lambda: [0.0] * STEPS)
-    started: list[float] = field(default_factory=lambda: [0.0] * STEPS)
-    is_estimate: bool = False
+    def __init__(self, oldest_wait_seconds: float) -> None:
+        self.steps = min(max(DAY_STEPS, math.ceil(WAITS_COVERED * oldest_wait_seconds / STEP_SECONDS)), STEPS_MAX)
+        self.arrived = [0.0] * self.steps
+        self.started = [0.0] * self.steps
+        self.is_estimate = False
+        self.reliable_steps = self.steps
+        """How many of the last steps may be judged."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None) -> None:
         """Record tasks that arrived and started so many steps ago. `start_age` is None if they still wait."""
-        self.arrived[_position(max(arrival_age, start_age or 0))] += count
+        self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
-            self.started[_position(start_age)] += count
+            self.started[self._position(start_age)] += count
+
+    def _position(self, age: int) -> int:
+        return self.steps - 1 - min(max(age, 0), self.steps - 1)
 
     def start_rate(self, seconds: float, extra_starts: int = 0) -> float:
         """Return the starts a second over about that many of the last seconds."""
-        steps = min(math.ceil(seconds / STEP_SECONDS), STEPS)
+        steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def growth(self) -> Growth | None:
         """Look for growth in ever longer periods, back to the last time that the workers had caught up."""
         sizes = list(accumulate(arrived - started for arrived, started in zip(self.arrived, self.started, strict=True)))
-        caught_up = next((step for step in reversed(range(STEPS)) if sizes[step] < self.started[step] + 0.5), 0)
+        reliable = range(self.steps - self.reliable_steps, self.steps)
+        earliest = next((step for step in reversed(reliable) if sizes[step] < self.started[step] + 0.5), reliable[0])
         length = 2 * MINUTE_STEPS
         while True:
             length *= 2
-            begin = max(caught_up, STEPS - length)
+            begin = max(earliest, self.steps - length)
             growth = self._growth_since(begin, sizes)
-            if growth is not None or begin == caught_up:
+            if growth is not None or begin == earliest:
                 return growth
 
     def _growth_since(self, begin: int, sizes: list[float]) -> Growth | None:
@@ -68,26 +77,27 @@ class History:
         middle = min(highs[1:-1], key=lambda step: abs(2 * step - first - last))
         patience = GAP_FACTOR * max(later - earlier for earlier, later in pairwise(highs))
         has_lasted = last - first >= max(patience, GROWTH_STEPS_MIN)
-        has_stopped = STEPS - 1 - last > max(patience, MINUTE_STEPS) or sizes[-1] < min(sizes[middle:last])
+        steps_since = self.steps - 1 - last
+        has_stopped = steps_since > max(patience, MINUTE_STEPS) or sizes[-1] < min(sizes[middle:last])
         if has_stopped or not has_lasted:
             return None
         for earlier, later in ((first, middle), (middle, last)):
             noise = NOISE_FACTOR * math.sqrt(sum(self.started[earlier + 1 : later + 1]))
             if sizes[later] - sizes[earlier] <= noise:
                 return None
-        period = slice(first + 1, last + 1)
-        seconds = (last - first) * STEP_SECONDS
-        return Growth(sum(self.arrived[period]) / seconds, sum(self.started[period]) / seconds)
-
-
-def _position(age: int) -> int:
-    return STEPS - 1 - min(max(age, 0), STEPS - 1)
+        arrival_rate = sum(self.arrived[first + 1 : last + 1]) / ((last - first) * STEP_SECONDS)
+        later_starts = sum(self.started[last + 1 :])
+        needed_starts = arrival_rate * max(steps_since, MINUTE_STEPS) * STEP_SECONDS
+        if later_starts - NOISE_FACTOR * math.sqrt(later_starts) > needed_starts:
+            return None  # Since the last high, the workers have become fast enough.
+        start_rate = self.start_rate((self.steps - 1 - first) * STEP_SECONDS)
+        return Growth(arrival_rate, start_rate) if start_rate < arrival_rate else None
 
 
 def _new_highs(sizes: list[float], begin: int) -> list[int]:
     """Return the steps after `begin` in which the backlog was larger than ever since."""
     highs = [begin]
-    for step in range(begin + 1, STEPS):
+    for step in range(begin + 1, len(sizes)):
         if sizes[step] > sizes[highs[-1]] + 0.5:
             highs.append(step)
     return highs[1:]

@@ -25,6 +25,7 @@ from recovery.storage.schema import in_state, is_running
 from recovery.storage.settings import Settings
 
 EXACT_TASKS: Final = 5_000
+EXACT_FACTOR_MAX: Final = 40
 SAMPLES: Final = 400
 MINUTE: Final = 60
 HOUR: Final = 3_600
@@ -82,9 +83,9 @@ class WorkloadRepository(Repository):
         for name in sorted({*arrived, *(name for worker in workers if worker.is_alive for name in worker.queues)}):
             slots = slots_of(name, workers)
             count, busy = (None, None) if slots is None else (slots.count, slots.busy)
-            # A sample easily misses the few delayed tasks of a quiet queue.
-            may_be_missed = name not in arrived and any(sample.is_estimate for sample in self._samples)
             counts = (round(arrived[name]), round(ended[name]))
+            # A sample easily misses the few tasks of a quiet queue.
+            may_be_missed = not ended[name] and any(sample.is_estimate for sample in self._samples)
             queues.append(QueueFlow(name, *counts, count, busy, is_estimate or may_be_missed))
         return Workload(self.now, tuple(queues), tuple(self._functions()))
 
@@ -160,9 +161,9 @@ class WorkloadRepository(Repository):
         runs = self._runs().where(*conditions)
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
-    def samples(self, below: int | None = None) -> list[Sample]:
-        """Return samples that stand for all tasks, or for those with a number below this one."""
-        return self._samples if below is None else self._samples_from([below - 1])
+    def exact_count(self, share: float) -> int:
+        """Return how many tasks to read in full, to find enough of a kind that makes up this share of them."""
+        return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
@@ -177,9 +178,10 @@ class WorkloadRepository(Repository):
             for _, number in newest.most_common():
                 if tops[-1] - number > EXACT_TASKS / 2 and len(tops) <= BACKLOGS_MAX:
                     tops.append(number)
-        return self._samples_from(tops)
+        return self.samples_from(tops, EXACT_TASKS)
 
-    def _samples_from(self, tops: Sequence[int]) -> list[Sample]:
+    def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
+        """Return samples of all tasks up to the first of these falling numbers. Each begins a range read in full."""
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])
-        return [sample for top, below in ranges for sample in sampler.samples(below + 1, top, EXACT_TASKS, SAMPLES)]
+        return [sample for top, below in ranges for sample in sampler.samples(below + 1, top, exact_count, SAMPLES)]

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from recovery.cli.app import FUNCTIONS, OWN_TABLES, load_command
+from tests.plugins.ports import free_port
 
 INVOICE = json.dumps({"recovery:function": "invoice", "order": 7})
 SHOP = """
@@ -16,6 +17,12 @@ app = recovery.App(url={url!r}, table_prefix="shop_", principal="shop", attempts
 @app.task
 def invoice(order):
     return order
+"""
+FORWARDS = """
+import recovery
+
+def forward(payload):
+    return recovery.Finish("forwarded", [recovery.Message("other", {}, max_attempts=40)])
 """
 
 
@@ -65,3 +72,21 @@ def test_4_32_up_does_not_guess_the_database_of_an_app_that_it_cannot_import(com
     _, errors = process.communicate(timeout=120)
     assert process.returncode == 2
     assert "missing" in errors
+
+
+def test_4_32_a_command_warns_if_the_variable_overrides_the_database_of_the_app(run, command):
+    process = command.start("migrate", "--app", "shop:app", RECOVERY_URL=f"sqlite:///{command.folder}/other.db")
+    _, errors = process.communicate(timeout=120)
+    assert "The App sends its tasks to" in errors
+
+
+@pytest.mark.slow
+def test_4_32_a_plain_handler_of_up_has_the_limits_of_the_app(run, command):
+    (command.folder / "plain.py").write_text(FORWARDS)
+    run("migrate", "--app", "shop:app")
+    run("send", "--app", "shop:app", "--as", "ann", "--id", "first", "--max-attempts", "1", "--payload", "{}")
+    options = ("--port", free_port(), "--as", "bob", "--handler", "plain:forward")
+    team = command.start("up", *options, RECOVERY_APP="shop:app")
+    assert run("wait", "first", "--app", "shop:app").strip() == "forwarded"
+    team.terminate()
+    command.end(team)

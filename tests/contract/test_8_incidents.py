@@ -19,7 +19,7 @@ from recovery import (
     WorkerSlots,
 )
 from recovery.cli.app import app as command_line
-from recovery.handlers import Failed, Retry
+from recovery.handlers import Failed, Permanent, Retry
 from recovery.model.exchange import Action, Declined, Exchange, Update
 from recovery.model.failures import cause_of
 from recovery.model.logs import Log
@@ -362,6 +362,96 @@ def test_8_19_retry_and_failed_are_grouped_by_their_line_and_long_errors_keep_th
             assert run(group.retry_command).count("retried ") == group.count
 
 
+def test_8_19_a_step_does_not_inherit_the_cause_of_an_earlier_retry(queue, clock):
+    def fulfil(_payload, claim, task):
+        if claim.fence == first_fence:
+            raise Retry(1)
+        task.sleep(1)
+        try:
+            return {}["vat"]
+        except KeyError as error:
+            raise Permanent from error
+
+    send(queue, 1, None)
+    claim = queue.claim("w")
+    first_fence = claim.fence + 1
+    queue.release(claim)
+    for _ in range(3):
+        run_claimable(queue, fulfil)
+        clock.advance(5)
+    (group,) = concerns(queue)["failed"].groups
+    assert group.cause.startswith("Permanent at")
+
+
+def test_8_19_each_constraint_and_each_wrapped_error_has_its_own_group(queue):
+    def store(payload):
+        with queue.engine.begin() as connection:
+            connection.exec_driver_sql("CREATE TEMPORARY TABLE cards (number int UNIQUE CHECK (number > 0))")
+            try:
+                connection.exec_driver_sql(f"INSERT INTO cards VALUES (1), ({1 // (payload['order'] % 3)})")
+            except ZeroDivisionError as error:
+                raise Failed("no card") from error
+
+    send(queue, 5, None, max_attempts=1)
+    run_claimable(queue, store)
+    groups = concerns(queue)["failed"].groups
+    assert sorted(group.count for group in groups) == [1, 2, 2]
+    for group in groups:
+        assert queue.count_tasks(cause=group.cause) == group.count
+
+
+@pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(100, 1, []), (0, 6, ["falling_behind"])])
+def test_8_14_a_slow_queue_beside_a_busy_one(queue, clock, monkeypatch, backlog, arrivals, kinds):
+    monkeypatch.setattr(workload, "EXACT_TASKS", 20)
+    send(queue, backlog)
+    for tick in range(20):
+        send(queue, arrivals)
+        finish(queue, clock, 2, 30)
+        send(queue, 80, to="mail")
+        queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 80, ["mail"])])
+        if tick >= 15:
+            attention = concerns(queue)
+            assert list(attention) == kinds
+            for concern in attention.values():
+                start_rate = float(re.search(r"and ([\d.]+) start a minute", concern.sentence)[1])
+                assert start_rate == pytest.approx(4, abs=1)
+
+
+def test_8_14_a_backlog_that_grows_every_night(queue, clock):
+    for _ in range(5):
+        send(queue, 30, expires_in=30 * 86_400)
+        for _ in range(4):
+            finish(queue, clock, 3)
+            clock.advance(6 * 3_600)
+    assert "falling_behind" in concerns(queue)
+
+
+def test_8_14_tasks_behind_a_delayed_task_of_their_key_are_no_backlog(queue, clock):
+    for order in range(40):
+        send(queue, 1, key=f"order {order}", delay=3_600)
+        send(queue, 1, key=f"order {order}")
+        clock.advance(15)
+    assert not concerns(queue)
+
+
+def test_8_14_the_warning_ends_when_workers_are_fast_enough_again(queue, clock):
+    for minute in range(24):
+        send(queue, 0 if minute % 5 else 100)
+        if minute > 20:
+            finish(queue, clock, 40)
+        clock.advance(60)
+        if minute == 20:
+            assert "falling_behind" in concerns(queue)
+    assert not concerns(queue)
+
+
+def test_8_14_a_paused_queue_counts_the_tasks_that_wait_for_their_key(queue):
+    send(queue, 30, key="acme")
+    queue.pause("default")
+    sentence = concerns(queue)["queue_paused"].sentence
+    assert sentence.startswith("30 waiting in 'default', most of them for the key 'acme', but the queue is paused")
+
+
 def test_8_14_a_few_retries_among_many_successes_need_no_attention(queue, clock):
     send(queue, 30)
     finish(queue, clock, 25)
@@ -473,6 +563,14 @@ def test_8_21_secrets_are_masked_for_people(database_url, run):
             assert not re.search(r"hunter2|\b47110815\b", text)
         assert "max_tokens&#34;: 99" in texts[-2]
         assert "hunter2" in run("recovery list --json")
+
+
+def test_8_21_the_last_word_of_a_name_counts_in_any_style(queue, run):
+    secrets = dict.fromkeys(["dbPass", "smtp-pass", "X-Auth", "Cookie"], "hunter2")
+    queue.send("default", {"recovery:function": "f", "bypass": "shown", **secrets})
+    listed = run("recovery list")
+    assert "hunter2" not in listed
+    assert "shown" in listed
 
 
 def test_8_21_the_values_of_steps_are_masked(database_url, run):

@@ -26,7 +26,7 @@ from recovery.queue.joining import is_same_database
 from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_code_of
 from recovery.storage.log import warn_once
 from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, Settings, data_folder, hide_urls, is_service
-from recovery.storage.urls import read_url
+from recovery.storage.urls import database_of, read_url
 from recovery.worker.loop import logger
 from recovery.worker.pool.processes import Job, Note, Processes
 
@@ -80,7 +80,7 @@ class ServedApp:
         self._shell_url = os.environ.get("RECOVERY_URL", "").strip()
         self._must_compare = False
         self._session_urls: list[str] = []
-        self._sending_url: str | None = None
+        self.sending_url: str | None = None
         self._until_exit = ExitStack()
 
     def load(self, is_first: bool = False) -> App:
@@ -111,7 +111,7 @@ class ServedApp:
     def find_place(self, app: App) -> Place:
         """Return where the worker of an imported App has its queue. Raises Misconfigured."""
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
-        self._sending_url = self._url_of_senders(app)
+        self.sending_url = self._url_of_senders(app)
         return self._with_credentials(app, self._place_of(app))
 
     def needs_app(self) -> bool:
@@ -151,7 +151,7 @@ class ServedApp:
                     f"The App's sessions are on another database ({shown(url)}) than this worker "
                     f"({shown(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
                 )
-        url = self._sending_url or served_url
+        url = self.sending_url or served_url
         is_comparable = url not in (served_url, *self._session_urls) and not is_service(url)
         if is_comparable and _is_elsewhere(url, queue, if_unknown=True):
             yield (
@@ -225,7 +225,7 @@ class ServedApp:
         if url is None and app.database.url is not None:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:
-            url = self._sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)[0]))
+            url = self.sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)[0]))
         url = url or next(iter(self._session_urls), None) or loaded_url() or self._flags.url
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
@@ -248,7 +248,12 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
     """Import an App, and return the database that `recovery work` would serve for it. Raises Misconfigured."""
     with redirect_stdout(sys.stderr):
         app = load_app(name)
-        return ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print).find_place(app)
+        served = ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print)
+        place = served.find_place(app)
+    own_url = served.sending_url or place.url
+    if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
+        warn_once(f"The App sends its tasks to {shown(own_url)}, but this command uses {shown(place.url)}.")
+    return place
 
 
 def place_found_by_child(name: str, flags: Place, *, is_url_named: bool) -> Place:

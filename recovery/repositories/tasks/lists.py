@@ -18,7 +18,7 @@ from recovery.model.filters import COUNTED_MAX, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
 from recovery.model.secrets import has_argument, stored_part
 from recovery.repositories.base import Repository, first_by
-from recovery.repositories.entries import CAUSE, RETRY
+from recovery.repositories.entries import CAUSE, RETRY, TASK, Kind
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.queries import as_task, decoded, stored_tasks
@@ -170,7 +170,12 @@ def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
     tasks = tables.tasks
     journal = tables.journal.alias("causes")
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
-    cause = first_by(sa.select(journal.c.reason).where(*is_last), journal.c.fence.desc()).scalar_subquery()
+    # Each step of a workflow counts its attempts from 1, so an earlier step's cause can have the same number.
+    attempts = tables.journal.alias("attempts")
+    is_failure = (attempts.c.subject == TASK, attempts.c.kind.in_([Kind.FAILED.value, Kind.LEASE_EXPIRED.value]))
+    failures = sa.select(sa.func.max(attempts.c.ended_at)).where(attempts.c.number == journal.c.number, *is_failure)
+    is_current = journal.c.ended_at >= sa.func.coalesce(tasks.c.ended_at, failures.scalar_subquery())
+    cause = first_by(sa.select(journal.c.reason).where(*is_last, is_current), journal.c.fence.desc()).scalar_subquery()
     return sa.case((in_state(tasks, states.PENDING, states.FAILED), cause))
 
 
@@ -196,7 +201,7 @@ def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
 
 
 def _fits(wanted: TaskFilter, cause: str | None, error: str | None, payload: Any) -> bool:
-    if wanted.cause is not None and (cause or cause_of(error)) != wanted.cause:
+    if wanted.cause is not None and wanted.cause not in (cause, cause_of(error)):
         return False
     return wanted.argument is None or (isinstance(payload, dict) and has_argument(payload, wanted.argument))
 

@@ -107,6 +107,9 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
     workers: list[Member[Options]] = []
     if context.args:
         work = _work_options(context, service)
+        if not work.app:  # The service has the limits of RECOVERY_APP, whose tasks this worker must not purge early.
+            missing = [name for name in WORK_LIMITS if getattr(work, name) is None]
+            work = replace(work, **{name: getattr(service, name) for name in missing})
         workers.append(Member("work", work))
         service = replace(service, **chosen(**{name: getattr(work, name) for name in WORK_LIMITS}))
     with in_schema(service.schema):
@@ -124,6 +127,8 @@ def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
     shared |= chosen(schema=service.schema)
     parsed = command.make_context("work", list(context.args), context, default_map=shared)
     work: WorkOptions = command.callback(**parsed.params)
+    if not (work.app or work.handler or work.agent or work.program) and (name := app_in_environment()):
+        work = replace(work, app=[name])
     for error in work.usage_errors():
         raise typer.BadParameter(str(error))
     return work
