@@ -80,10 +80,21 @@ def shop(tmp_path, monkeypatch):
         yield Shop(tmp_path, queue)
 
 
-def test_15_18_a_check_does_not_see_an_ignored_source_file(shop):
-    task = shop.task("mkdir -p app/lib; touch app/lib/money.py", check="test -e app/lib/money.py")
+@pytest.mark.parametrize("package", ["app", "vendor"])
+def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
+    file = f"{package}/lib/money.py"
+    task = shop.task(f"mkdir -p {package}/lib; touch {package}/cart.py {file}", check=f"test -e {file}")
     assert "the check has failed" in task.last_error
-    assert Path(shop.read("place"), "app/lib/money.py").exists()
+    assert Path(shop.read("place"), file).exists()
+
+
+@pytest.mark.slow
+def test_15_18_a_check_has_the_branches_and_remotes_of_the_repository(shop):
+    git(shop.folder, "remote", "add", "origin", str(shop.home / "library"))
+    git(shop.folder, "fetch", "-q", "origin", "HEAD:refs/remotes/origin/trunk")
+    git(shop.folder, "branch", "stable")
+    check = "git rev-parse stable origin/trunk && git remote get-url origin | grep library"
+    assert shop.task("", check=check).state == "done"
 
 
 def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop):
@@ -96,7 +107,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
         test ! -e lib/other
         {WITH_SUBMODULE}
         echo changed | tee web/node_modules/a web/node_modules/ui/index.js library/README README
-        git -C library commit -qam Litter && git commit -qam Litter"""
+        git -C library commit -qam Litter && git commit -qam Litter && git tag litter && git config core.litter yes"""
     result = shop.task(script, check=check, check_copy=["*.env"]).result
     assert result["changed_files"] == ["web/ui/index.js"]
     assert result["uncommitted"] == ["lib/other", "test.env"]
@@ -104,6 +115,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
     assert (kept / "web/node_modules/a").read_text() == "kept\n"
     assert git(kept, "status", "--porcelain") == ""
     assert "Litter" not in git(shop.folder, "log", "--all")
+    assert "litter" not in git(shop.folder, "config", "--local", "--get-regexp", "core")
     assert not list(shop.home.glob("data/recovery/runs/*/checkout-*"))
 
 
@@ -121,7 +133,7 @@ def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, ca
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("prefix", "warns"), [("", True), ("PYTHONPATH=src ", False)])
+@pytest.mark.parametrize(("prefix", "warns"), [("", True), ("cd ~; env ", True), ("PYTHONPATH=src ", False)])
 def test_15_22_a_python_that_imports_the_project_from_elsewhere_gets_a_warning(shop, monkeypatch, prefix, warns):
     (shop.folder / "src/cart").mkdir(parents=True)
     (shop.folder / "src/cart/__init__.py").touch()
@@ -129,7 +141,7 @@ def test_15_22_a_python_that_imports_the_project_from_elsewhere_gets_a_warning(s
     monkeypatch.setenv("PYTHONPATH", str(shop.folder / "src"))
     task = shop.task("", check=f"{prefix}{sys.executable} -c 'import cart'")
     assert task.state == "done"
-    assert (f"imports cart from {shop.folder}" in shop.queue.logs(task.task_id).output) == warns
+    assert (f"imported cart from {shop.folder}" in shop.queue.logs(task.task_id).output) == warns
 
 
 @pytest.mark.slow
@@ -183,6 +195,20 @@ def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_i
 
 
 @pytest.mark.slow
+def test_15_19_one_task_that_lacks_the_program_does_not_pause_the_queue_for_ever(shop):
+    handler = AgentHandler(shop.queue, "claude", repository=str(shop.folder), check=".venv/tests")
+    (shop.home / "turn").write_text("! grep -q Install ~/prompt || { mkdir .venv; ln -s /bin/true .venv/tests; }")
+    shop.queue.send("default", {"prompt": "Install it."})
+    task_id = shop.send()
+    attempts = []
+    for _ in range(3):
+        Worker(shop.queue, handler).run(once=True)
+        attempts.append(shop.queue.task(task_id).attempts)
+    assert attempts == [0, 0, 1]
+    assert "the check has failed (exit code 127)" in shop.queue.task(task_id).last_error
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("check", "name"), [("kill -9 $$", "SIGKILL"), ("sh -c 'kill $$'; exit $?", "SIGTERM")])
 def test_15_20_the_agent_and_the_operator_learn_that_a_check_was_killed(shop, check, name):
     task = shop.task("", check=check)
@@ -213,6 +239,9 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
         (f"{WITH_SUBMODULE}; touch library/local.env", ["library/local.env"]),
         (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New", ["library"]),
         (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; {WITH_SUBMODULE}", ["library"]),
+        ("git clone -q ~/library node_modules/tool", None),
+        ("git clone -q ~/library node_modules/tool; echo new > node_modules/tool/README", ["node_modules/tool"]),
+        ("git clone -q ~/library .venv/tool; git -C .venv/tool commit -q --allow-empty -m New", [".venv/tool"]),
         ("touch library/new", ["library/new"]),
         ("git init -q tool; git -C tool commit -q --allow-empty -m New", ["tool"]),
     ],
@@ -229,7 +258,8 @@ def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(sh
     kept = Path(first.result["kept_worktree"])
     git(shop.folder, "switch", "-q", first.result["branch"])
     (shop.folder / "reviewed").touch()
-    shop.commit(shop.folder)
+    git(shop.folder, "add", "reviewed")
+    git(shop.folder, "commit", "-q", "--amend", "-m", "Reviewed")
     git(shop.folder, "switch", "-q", "-")
     second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
     shop.work("touch footer", check="test -e reviewed")
@@ -303,6 +333,14 @@ def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(sho
     shop.queue.continue_task(task_id, {"prompt": "More."})
     shop.work(folder=str(shop.folder))
     assert shop.read("flags").split()[-1] == flag
+
+
+@pytest.mark.slow
+def test_15_16_a_new_session_is_told_that_the_task_was_begun(shop):
+    shop.task("exit 1", arguments=["--model", "large"], folder=str(shop.folder))
+    shop.work("", folder=str(shop.folder))
+    assert shop.read("flags").split() == ["--session-id", "--session-id"]
+    assert "You have begun with this task before" in shop.read("prompt")
 
 
 def random_turn(rng, names):

@@ -314,6 +314,8 @@ class AgentHandler:
         options |= {"chain": conversation.chain, "step": conversation.next_step, "arguments": self._fingerprint}
         options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}
         unset = () if self._repository is None else OTHER_REPOSITORY
+        if self._repository is not None and self._check is not None:
+            options["environment"] = self._check.variables_in_worktree()
         run = self._runs.start(claim, command, prompt, session=session, unset=unset, syncs_cwd=True, **options)
         self._wait(claim, conversation, spending, run)
         return run

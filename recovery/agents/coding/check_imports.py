@@ -1,54 +1,62 @@
-"""Finds out whether a check's Python would import the project from outside its checkout (clause 15.22)."""
+"""Finds out whether a check's Python has imported the project from anywhere but the commit (clause 15.22).
+
+A command can reach its Python through a Makefile, `activate` or `uv`, so the command does not tell which one runs.
+Instead, each Python that it starts loads `import_observer`, which reports what was imported.
+"""
 
 from __future__ import annotations
 
 import json
-import re
+import os
 import shutil
-import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import Final
 
 from recovery.agents.coding.git import git_records
-from recovery.agents.programs.worker_faults import interpreter_of
+from recovery.agents.programs.runs import read_stream
 
-PYTHON: Final = re.compile(r"(python|pypy)[\d.]*")
+OBSERVER: Final = Path(__file__).with_name("import_observer.py")
 COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
 """An installed module with such a name is probably not the project's."""
 PACKAGE_DEPTH_MAX: Final = 3
-PROBE_SECONDS: Final = 10
-PROBE: Final = """
-import sys
-folder = sys.path.pop(0)
-import importlib.util, json
-if sys.argv[1] == "with-folder":
-    sys.path.insert(0, folder)
-specs = filter(None, map(importlib.util.find_spec, sys.argv[2:]))
-print(json.dumps({spec.name: spec.origin or list(spec.submodule_search_locations)[0] for spec in specs}))
-"""
 WARNING: Final = (
-    "The check's Python ({python}) imports {name} from {origin}, and not from the commit that is checked. Set "
-    "PYTHONPATH in the command, as in 'PYTHONPATH=src pytest', or let it install the project, as `uv run` does."
+    "The check has imported {name} from {file}, and not from the commit. Set PYTHONPATH in the command, as in "
+    "'PYTHONPATH=src pytest', or let it install the project, as in 'uv run python -m pytest'."
 )
 
 
-def import_warning(words: Sequence[str], checkout: Path, environment: Mapping[str, str]) -> str | None:
-    """Return a warning if a Python that the command may use finds one of the project's modules somewhere else."""
-    if not (names := _module_names(checkout)):
+class ImportWatch:
+    """Watches the imports of one check. Its files are in the checkout's `.git`, where no tool looks for sources."""
+
+    def __init__(self, checkout: Path) -> None:
+        self._checkout = checkout
+        self._folder = checkout / ".git" / "recovery-imports"
+
+    def start(self) -> dict[str, str]:
+        """Return the variables with which the check must run. A project without Python modules needs none."""
+        if not (names := _module_names(self._checkout)):
+            return {}
+        self._folder.mkdir()
+        shutil.copyfile(OBSERVER, self._folder / "sitecustomize.py")
+        (self._folder / "names").write_text("\n".join(names), encoding="utf-8")
+        return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._folder), os.environ.get("PYTHONPATH")]))}
+
+    def warning(self) -> str | None:
+        """Return a warning if the check has imported one of the project's modules from the wrong place."""
+        for line in read_stream(self._folder / "imports").splitlines():
+            with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
+                name, file = json.loads(line)
+                if not self._is_from_commit(Path(file).resolve()):
+                    return WARNING.format(name=name, file=file.removeprefix(f"{self._checkout}/"))
         return None
-    variables = dict(environment)
-    for word in words:
-        if word.startswith("PYTHONPATH="):
-            variables["PYTHONPATH"] = re.sub(r"\$(PWD|\{PWD\}|\(pwd\))", ".", word.partition("=")[2])
-    for python, has_folder in dict.fromkeys(_interpreters(words, checkout)):
-        for name, origin in _origins(python, names, checkout, variables, has_folder=has_folder).items():
-            path = (checkout / origin).resolve()
-            if not path.is_relative_to(checkout) or "site-packages" in path.parts:
-                return WARNING.format(python=python, name=name, origin=origin).replace(f"{checkout}/", "")
-    return None
+
+    def _is_from_commit(self, file: Path) -> bool:
+        """Whether a file is part of the checkout's sources, or was installed by the check itself."""
+        if "site-packages" not in file.parts:
+            return file.is_relative_to(self._checkout)
+        return file.stat().st_ctime > (self._folder / "names").stat().st_ctime
 
 
 def _module_names(checkout: Path) -> list[str]:
@@ -60,40 +68,3 @@ def _module_names(checkout: Path) -> list[str]:
         if len(file.parts) == 1 or file.parts[0] == "src":
             names.add(PurePath(file.parts[:2][-1]).stem)
     return sorted(name for name in names - COMMON_NAMES if name.isidentifier() and not name.startswith("__"))
-
-
-def _interpreters(words: Sequence[str], checkout: Path) -> Iterator[tuple[str, bool]]:
-    """Yield each Python that the command starts, and whether it searches the current folder for modules.
-
-    If the command names none, as with `make test`, the one in PATH is assumed. `uv` brings its own.
-    """
-    if "uv" in words:
-        return
-    has_named_one = False
-    for word in words:
-        program = shutil.which(str(checkout / word) if "/" in word else word)
-        python = program and shutil.which(interpreter_of(program) or program)
-        if python and PYTHON.fullmatch(Path(python).name):
-            has_named_one = True
-            yield python, python == program
-    if not has_named_one and (python := shutil.which("python") or shutil.which("python3")):
-        yield python, False
-
-
-def _origins(
-    python: str, names: Sequence[str], checkout: Path, environment: Mapping[str, str], *, has_folder: bool
-) -> dict[str, str]:
-    """Return the file from which a Python would import each module that it finds. Nothing is imported."""
-    command = [python, "-c", PROBE, "with-folder" if has_folder else "without-folder", *names]
-    with suppress(OSError, ValueError, IndexError, subprocess.TimeoutExpired):  # The check reports a broken Python.
-        process = subprocess.run(
-            command,
-            cwd=checkout,
-            env={name: value for name, value in environment.items() if name != "PYTHONSAFEPATH"},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=PROBE_SECONDS,
-            check=False,
-        )
-        return dict(json.loads(process.stdout.splitlines()[-1]))
-    return {}

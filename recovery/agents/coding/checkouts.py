@@ -24,7 +24,7 @@ RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A copy of a worktree's commit. Nothing registers it in the repository, so deleting its folder leaves no trace."""
+    """A copy of a worktree's commit. It is a clone, so deleting its folder leaves no trace in the repository."""
 
     worktree: Path
     folder: Path
@@ -35,24 +35,17 @@ class Checkout:
     def create(cls, worktree: Path, commit: str, patterns: Sequence[str], parent: Path) -> Checkout:
         """Check a commit out in a new folder below `parent`, with the worktree's submodules and dependencies."""
         checkout = cls(worktree.resolve(), Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve(), patterns)
-        git_folder = checkout.folder / ".git"
-        git_folder.mkdir()
-        (git_folder / "HEAD").write_text(f"{commit}\n")
-        # As in a worktree, this file gives git the repository's objects, branches and configuration.
-        (git_folder / "commondir").write_bytes(os.fsencode(common_folder(worktree).resolve()))
-        git(checkout.folder, "reset", "--quiet", "--hard", "--no-recurse-submodules")
-        checkout._fill(Path())
+        checkout._fill(Path(), commit)
         return checkout
 
-    def _fill(self, repository: Path) -> None:
-        """Add the submodules and the dependencies of one repository, given by its path in the checkout."""
+    def _fill(self, repository: Path, commit: str) -> None:
+        """Check out one repository, given by its path in the worktree, with its submodules and its dependencies."""
         source = self.worktree / repository
         target = self.folder / repository
-        for name, commit in _submodules(target).items():
+        _clone(source, target, commit)
+        for name, pinned_commit in _submodules(target).items():
             if (source / name / ".git").exists():
-                git(target, "clone", "--quiet", "--shared", "--no-checkout", str(source / name), str(target / name))
-                git(target / name, "checkout", "--quiet", "--detach", "--no-recurse-submodules", commit)
-                self._fill(repository / name)
+                self._fill(repository / name, pinned_commit)
         for path in files_for_check(source, self.patterns, self.worktree):
             self._copy(path)
 
@@ -79,6 +72,23 @@ class Checkout:
 
     def _relocated(self, text: bytes) -> bytes:
         return text.replace(os.fsencode(self.worktree), os.fsencode(self.folder))
+
+
+def _clone(source: Path, target: Path, commit: str) -> None:
+    """Check out a commit in a clone that has the source's refs and configuration, but writes only to itself."""
+    original = common_folder(source).resolve()
+    git_folder = target / ".git"
+    git(source, "clone", "--quiet", "--shared", "--mirror", ".", str(git_folder))
+    config = ("config", "--file", str(git_folder / "config"))
+    git(source, *config, "--remove-section", "remote.origin")
+    git(source, *config, "core.bare", "false")
+    git(source, *config, "lfs.storage", str(original / "lfs"))
+    git(source, *config, "include.path", str(original / "config"))
+    (git_folder / "info").mkdir(exist_ok=True)
+    for name in ("info/attributes", "info/exclude"):
+        with suppress(FileNotFoundError):
+            shutil.copyfile(original / name, git_folder / name)
+    git(target, "checkout", "--quiet", "--force", "--detach", "--no-recurse-submodules", commit)
 
 
 def _submodules(top: Path) -> dict[str, str]:

@@ -96,7 +96,8 @@ class Worktree:
         """Check the branch out again in a kept worktree, unless that would drop commits which were made there since."""
         if not self.has_branch():
             git(self.folder, "branch", self.branch)
-        if git_succeeds(self.folder, "merge-base", "--is-ancestor", "HEAD", self.branch):
+        is_untouched = self.head() == read_stream(self._kept)
+        if is_untouched or git_succeeds(self.folder, "merge-base", "--is-ancestor", "HEAD", self.branch):
             git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
 
     def _create(self, commit: str | None) -> bool:
@@ -123,7 +124,7 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """The file that exists while the worktree of a finished task is kept."""
+        """The file that exists while the worktree of a finished task is kept. It names the last commit."""
         return self.folder.with_name(f"{self.folder.name}.kept")
 
     def is_damaged(self) -> bool:
@@ -194,7 +195,7 @@ class Worktree:
         sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
         result: dict[str, Any] = {}
         if unsaved := sorted(str(path.relative_to(self.folder)) for path in unsaved_work(self.folder)):
-            write_synced(self._kept, "")
+            write_synced(self._kept, commit)
             git(self.folder, "update-ref", "--no-deref", "HEAD", commit)  # The user may now check the branch out.
             result = {"kept_worktree": str(self.folder), "uncommitted": _listed(unsaved)}
         else:

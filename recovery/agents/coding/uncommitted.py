@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Sequence
-from fnmatch import fnmatchcase
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Final
 
 from recovery.agents.coding.git import git, git_records, gitlinks
+from recovery.handlers import Failed
 
 DEPENDENCIES: Final = (
     ".bundle", ".dart_tool", ".pixi", ".pnp.*", ".pnpm-store", ".terraform", ".venv", ".yarn", "Pods", "__pypackages__",
-    "bower_components", "node_modules", "vendor", "venv",
+    "bower_components", "node_modules", "vendor", "vendor/bundle", "venv",
 )  # fmt: skip
 CACHES: Final = (
     "*.class", "*.egg-info", "*.o", "*.pyc", "*.tsbuildinfo", ".*_cache", ".DS_Store", ".build", ".cache", ".coverage",
-    ".eslintcache", ".gradle", ".hypothesis", ".next", ".nox", ".nuxt", ".nyc_output", ".parcel-cache", ".svelte-kit",
-    ".tox", ".turbo", "__pycache__", "_build", "htmlcov",
+    ".eslintcache", ".gradle", ".husky", ".hypothesis", ".next", ".nox", ".nuxt", ".nyc_output", ".parcel-cache",
+    ".svelte-kit", ".tox", ".turbo", "__pycache__", "_build", "_version.py", "htmlcov",
 )  # fmt: skip
 BUILDS: Final = ("build", "coverage", "dist", "obj", "out", "target")
 """Source folders have these names too, so they count only at the top of a repository or beside a project file."""
@@ -33,31 +34,65 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
 
     `top` is the worktree, or one of its submodules.
     """
+    sources = _source_folders(top)
 
     def is_wanted(path: Path) -> bool:
-        folders = _lineage(path, top)
-        return any(_is_dependency(folder) or _matches(folder.relative_to(worktree), patterns) for folder in folders)
+        lineage = _lineage(path, top)
+        is_named = any(_matches(folder.relative_to(worktree), patterns) for folder in lineage)
+        return is_named or any(_is_dependency(folder) for folder in lineage if folder not in sources)
 
-    for path in _ignored(top, is_leaf=is_wanted):
-        if is_wanted(path):
-            yield path
+    yield from filter(is_wanted, _ignored(top, is_leaf=is_wanted))
 
 
 def unsaved_work(top: Path) -> Iterator[Path]:
     """Yield the paths of the work that would be lost if a worktree, or a repository inside it, were deleted."""
+    sources = _source_folders(top)
 
     def is_disposable(path: Path) -> bool:
-        return any(_is_disposable(folder, top) for folder in _lineage(path, top))
+        return any(_is_disposable(folder, top) for folder in _lineage(path, top) if folder not in sources)
 
     yield from (top / record[3:] for record in _status(top))
-    yield from (path for path in _ignored(top, is_leaf=is_disposable) if not is_disposable(path))
+    for path in _ignored(top, is_leaf=is_disposable):
+        yield from _changed_clones(path) if is_disposable(path) else [path]
     for nested in (top / name for name in gitlinks(top)):
         if (nested / ".git").exists():
-            if git(nested, "rev-list", "--max-count=1", "HEAD", "--branches", "--reflog", "--not", "--remotes"):
+            if _has_unpushed_commits(nested):
                 yield nested
             yield from unsaved_work(nested)
         elif nested.is_dir():  # Git does not see files in the folder of a submodule that was never initialized.
             yield from nested.iterdir()
+
+
+def _changed_clones(folder: Path) -> Iterator[Path]:
+    """Yield the clones below a folder that have unpushed commits or modified files. pip and Composer make clones."""
+    for parent, folders, _ in () if folder.is_symlink() else os.walk(folder):
+        if ".git" in folders:
+            folders.remove(".git")
+            clone = Path(parent)
+            try:
+                is_changed = _has_unpushed_commits(clone) or bool(_status(clone, "--untracked-files=no"))
+            except Failed:  # Git cannot read it, so it may have work.
+                is_changed = True
+            if is_changed:
+                yield clone
+
+
+def _has_unpushed_commits(repository: Path) -> bool:
+    is_shallow = git(repository, "rev-parse", "--is-shallow-repository") == "true"
+    fetched = ["--min-parents=1"] if is_shallow else []  # A commit that was fetched by its id is on no remote branch.
+    local = ("HEAD", "--branches", "--reflog")
+    return bool(git(repository, "rev-list", "--max-count=1", *fetched, *local, "--not", "--remotes"))
+
+
+def _source_folders(top: Path) -> set[Path]:
+    """Return the folders that have tracked files, and so hold sources even if they are named `vendor` or `build`.
+
+    Hidden files and folders do not count: `.gitkeep` is no source, and `.yarn` has both tracked files and a cache.
+    """
+    files = (PurePath(name) for name in git_records(top, "ls-files", "-z"))
+    parents = {file.parent for file in files if not file.name.startswith(".")}
+    folders = {folder for parent in parents for folder in (parent, *parent.parents)}
+    return {top / folder for folder in folders if not folder.name.startswith(".")}
 
 
 def _status(top: Path, *options: str) -> list[str]:
@@ -86,22 +121,14 @@ def _matches(path: Path, patterns: Sequence[str]) -> bool:
     return any(path.match(pattern) for pattern in patterns)
 
 
-def _has_name(path: Path, patterns: Sequence[str]) -> bool:
-    return any(fnmatchcase(path.name, pattern) for pattern in patterns)
-
-
 def _is_dependency(path: Path) -> bool:
     if path.name == "deps":
         return path.with_name("mix.exs").exists()
-    return _has_name(path, DEPENDENCIES) or is_virtual_environment(path)
-
-
-def is_virtual_environment(path: Path) -> bool:
-    """Whether a folder is a virtual environment of Python, under any name."""
-    return (path / "pyvenv.cfg").exists()
+    is_virtual_environment = (path / "pyvenv.cfg").exists()
+    return is_virtual_environment or _matches(path, DEPENDENCIES)
 
 
 def _is_disposable(path: Path, top: Path) -> bool:
     if path.name in BUILDS:
-        return path.parent == top or any(_has_name(file, PROJECT_FILES) for file in path.parent.iterdir())
-    return _has_name(path, CACHES) or _is_dependency(path)
+        return path.parent == top or any(_matches(file, PROJECT_FILES) for file in path.parent.iterdir())
+    return _matches(path, CACHES) or _is_dependency(path)

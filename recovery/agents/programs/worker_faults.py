@@ -60,26 +60,18 @@ def _find(name: str, cwd: Path, search_path: str | None) -> str | None:
     return next(filter(None, (shutil.which(str(file)) for file in files)), None)
 
 
-def interpreter_of(file: str) -> str | None:
-    """Return the interpreter that the first line of a script names, or None if it names none."""
-    if (match := INTERPRETER.match(_head(file))) is None:
-        return None
-    interpreter, argument = match.groups()
-    is_lookup = Path(interpreter).name == "env" and argument and not argument.startswith("-") and "=" not in argument
-    return argument if is_lookup else interpreter
-
-
-def _head(file: str) -> str:
+def _script_fault(file: str, cwd: Path, search_path: str | None) -> str | None:
     try:
         with Path(file).open("rb") as stream:
-            return os.fsdecode(stream.read(HEAD_BYTES))
+            head = os.fsdecode(stream.read(HEAD_BYTES))
     except OSError:  # A binary can be executable without being readable.
-        return "\0"
-
-
-def _script_fault(file: str, cwd: Path, search_path: str | None) -> str | None:
-    if (interpreter := interpreter_of(file)) is None:
-        return None if "\0" in _head(file) else "must begin with a line that names its interpreter, such as #!/bin/sh"
+        return None
+    match = INTERPRETER.match(head)
+    if match is None:
+        return None if "\0" in head else "must begin with a line that names its interpreter, such as #!/bin/sh"
+    interpreter, argument = match.groups()
+    if Path(interpreter).name == "env" and argument and not argument.startswith("-") and "=" not in argument:
+        interpreter = argument
     if _find(interpreter, cwd, search_path) is not None:
         return None
     if interpreter.endswith("\r"):
