@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
-from typing import Any, Concatenate, Final, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from functools import wraps
+from typing import Any, Concatenate, Final, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, cast, overload
 
 import sqlalchemy as sa
 
@@ -15,9 +16,16 @@ from recovery.app_database import AppDatabase
 from recovery.app_database import SessionFactory as SessionFactory
 from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.cron import Cron
-from recovery.model.functions import MAX_RETRIES_REMEDY, MessageOptions, TaskFunction
-from recovery.model.messages import DEFAULT_QUEUE, SENDER, Duration, ReplyTo
+from recovery.model.carrying import checked_variables
+from recovery.model.functions import (
+    MAX_RETRIES_REMEDY,
+    CheckArguments,
+    MessageOptions,
+    TaskFunction,
+    check_failure_hook,
+)
+from recovery.model.intervals import Times, checked_times
+from recovery.model.messages import DEFAULT_QUEUE, SENDER, Claim, Duration, ReplyTo
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
 from recovery.model.schedules import FUNCTION_PREFIX, NAME_BYTES_MAX, ONCE, check_firing
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
@@ -34,6 +42,9 @@ A = TypeVar("A", bound=Around)
 F = TypeVar("F", bound=Callable[..., Any])
 SLOTS_MAX: Final = 10_000
 """Of one process, over all its queues."""
+_QUEUE_OPTIONS: Final = ("slots", "pause_after", "approval", "approval_valid_seconds")
+_OWN_OPTIONS: Final = ("name", "aliases", "cron", "every")
+"""These belong to one function, and so cannot have a default."""
 _OPTION_REMEDIES: Final = {
     "bind": "With claim=True, the first parameter gets the Claim, which has the task's id and attempt.",
     "max_retries": MAX_RETRIES_REMEDY,
@@ -62,7 +73,7 @@ class Route:
     takes_claim: bool = False
     takes_steps: bool = False
     permanent: tuple[type[Exception], ...] = ()
-    cron: Cron | None = None
+    cron: Times | None = None
     approval: str | None = None
     approval_valid_seconds: Duration | None = None
     session: SessionFactory | bool = False
@@ -106,12 +117,71 @@ class TaskOptions(TypedDict, total=False):
     timeout_seconds: Duration | None
     backoff: Backoff | Duration | None
     permanent: type[Exception] | tuple[type[Exception], ...]
+    keep: Duration | str | None
+    check_arguments: CheckArguments
     cron: str | None
+    every: Duration | str | None
     zone: str
     missed: str
     overlap: bool
     approval: str | None
     approval_valid_seconds: Duration | None
+
+
+class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
+    """The task functions of an App, by their names. Their aliases can be looked up too."""
+
+    def __init__(self, routes: Mapping[str, Route | FunctionRoutes]) -> None:
+        self._routes = routes
+
+    def _queues(self) -> list[FunctionRoutes]:
+        return [shared for shared in self._routes.values() if isinstance(shared, FunctionRoutes)]
+
+    def __getitem__(self, name: str) -> TaskFunction[..., ..., Any]:
+        routes = (shared.routes[name] for shared in self._queues() if name in shared.routes)
+        functions = [route.function for route in routes if route.function is not None]
+        if not functions:
+            raise KeyError(name)
+        if len(functions) > 1:
+            queues = " and ".join(repr(function.queue) for function in functions)
+            raise Misconfigured(f"The queues {queues} each have a function {name!r}. Give one of them another name=.")
+        return functions[0]
+
+    def __iter__(self) -> Iterator[str]:
+        functions = (route.function for shared in self._queues() for route in shared.routes.values())
+        return iter(dict.fromkeys(function.name for function in functions if function is not None))
+
+    def __len__(self) -> int:
+        return len(list(iter(self)))
+
+
+def _with_defaults(choose: Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]) -> Callable[[F], F]:
+    """Let a method of App get the defaults that `choose(defaults, own_options)` returns. Its own options win."""
+
+    def decorate(method: F) -> F:
+        @wraps(method)
+        def call(app: App, /, *args: Any, **options: Any) -> Any:
+            return method(app, *args, **choose(app.defaults, options) | options)
+
+        return cast("F", call)
+
+    return decorate
+
+
+def _handler_defaults(defaults: Mapping[str, Any], _own: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in defaults.items() if name in (*_QUEUE_OPTIONS, "timeout_seconds", "backoff")}
+
+
+def _task_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the options of queues, and those that do not go with the function's own."""
+    left_out = [*_QUEUE_OPTIONS]
+    if own.get("cron") is None:
+        left_out += ["zone"] if own.get("every") is not None else ["zone", "missed", "overlap"]
+    if own.get("steps"):
+        left_out.append("session")
+    if own.get("session"):
+        left_out.append("steps")
+    return {name: value for name, value in defaults.items() if name not in left_out}
 
 
 class _Decorator(Protocol):
@@ -133,21 +203,36 @@ class App:
       with `session=True` get their sessions from it. You can also assign `app.session` later.
     - `url`: the App's database or service, if it has no sessions. With neither, the default of `Queue.open` applies.
     - `principal`: the sender name on the tasks that the App sends.
+    - `defaults`: options of `task` and of `queue` for all its functions and queues, such as `dict(keep="1h")`. Their
+      own options win. Handlers get those options that `handler` has.
+    - `carry`: context variables whose text goes with each send. The worker sets them for the attempt and its hooks.
+    - `check_arguments`: the default for that option of `task`.
 
     It also takes the other settings of `Queue.open`, such as `attempts_max`, which then hold for its senders and its
     workers. Creating an App connects to nothing.
+
+    `app.tasks[name]` is the task function with that name or alias.
     """
+
+    calls_failure_hooks = True
 
     def __init__(
         self,
         *,
         session: SessionFactory | None = None,
         url: str | sa.URL | None = None,
+        defaults: Mapping[str, Any] | None = None,
+        check_arguments: CheckArguments = "raise",
         **settings: Unpack[SettingsArguments],
     ) -> None:
+        carry = checked_variables(settings.pop("carry", ()))  # The other settings must be fit for other processes.
         self.session = None if session is None else checked_session_factory(session)
         self.database = AppDatabase(url, dict(settings), lambda: self.session)
+        self.database.carry = carry
         self.routes: dict[str, Route | FunctionRoutes] = {}
+        self.tasks: Mapping[str, TaskFunction[..., ..., Any]] = TasksByName(self.routes)
+        self.defaults = {"check_arguments": check_arguments} | _checked_defaults(defaults)
+        self.task()  # This checks the values of the defaults, and registers nothing.
         self.contexts: list[Around] = []
         self._context_indexes: dict[str, int] = {}
         self.start_hooks: list[Callable[[], Any]] = []
@@ -162,6 +247,7 @@ class App:
         """
         return self.database.queue()
 
+    @_with_defaults(_handler_defaults)
     def handler(
         self,
         queue: str,
@@ -217,6 +303,7 @@ class App:
     def task(
         self, /, *, session: Literal[True] | SessionFactory, **options: Unpack[TaskOptions]
     ) -> _DecoratorGivingOne: ...
+    @_with_defaults(_task_defaults)
     def task(
         self,
         function: Callable[..., Any] | None = None,
@@ -232,7 +319,10 @@ class App:
         timeout_seconds: Duration | None = None,
         backoff: Backoff | Duration | None = None,
         permanent: type[Exception] | tuple[type[Exception], ...] = (),
+        keep: Duration | str | None = None,
+        check_arguments: CheckArguments = "raise",
         cron: str | None = None,
+        every: Duration | str | None = None,
         zone: str = "UTC",
         missed: str = ONCE,
         overlap: bool = False,
@@ -249,9 +339,11 @@ class App:
 
         - `name`: identifies the function in messages. The default is its own name, without the module.
         - `aliases`: former names, so that tasks sent before a rename still run.
-        - `max_attempts`, `priority`, `expires_in`, `reply_to`: the defaults for its messages.
+        - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages.
+        - `check_arguments`: with "warn", a JSON value that does not fit its annotation is passed on as it is.
         - `permanent`: exception classes that fail the task without further attempts.
         - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
+        - `every`: instead of `cron`, an interval of at least five seconds, such as `"90s"`.
         - `missed`, `overlap`: as in `Queue.add_schedule`. Without `overlap`, times are skipped while a task is open.
         - `timeout_seconds`, `backoff`, `approval`, `approval_valid_seconds`: as in `handler`.
 
@@ -275,10 +367,13 @@ class App:
                 "A function with steps runs many times, so it cannot be one transaction. Remove session=True, and "
                 "move the database work to a task function that it calls: task.call(function.message(...))"
             )
-        if cron is None and (missed != ONCE or overlap):
+        is_scheduled = cron is not None or every is not None
+        if not is_scheduled and (missed != ONCE or overlap):
             raise Misconfigured("missed and overlap are options of a schedule. Add cron=, or leave them out.")
+        if check_arguments not in ("raise", "warn"):
+            raise Misconfigured('check_arguments must be "raise" or "warn".')
         filled_count = bool(claim) + bool(steps or session)
-        defaults = _message_defaults(priority, expires_in, reply_to)
+        defaults = _message_defaults(priority, expires_in, reply_to, keep)
         options: dict[str, Any] = {"timeout_seconds": timeout_seconds, "backoff": _as_backoff(backoff)}
         options |= {"permanent": permanent if isinstance(permanent, tuple) else (permanent,)}
         options |= {"takes_claim": claim, "takes_steps": steps, "missed": missed, "overlap": overlap}
@@ -288,14 +383,22 @@ class App:
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
             shared = self._functions_of(queue)
             task: TaskFunction[..., ..., Any] = TaskFunction(
-                function, shared.queues[0], name, aliases, max_attempts, filled_count, defaults, self.database
+                function,
+                shared.queues[0],
+                name,
+                aliases,
+                max_attempts,
+                filled_count,
+                defaults,
+                self.database,
+                check_arguments=check_arguments,
             )
             names = (task.name, *task.aliases)
             if taken := [name for name in names if name in shared.routes]:
                 raise Misconfigured(
                     f"The queue {task.queue!r} already has a function {taken[0]!r}. Give one of them another name=."
                 )
-            times = None if cron is None else _checked_cron(task, cron, zone, missed, overlap)
+            times = _checked_times(task, cron, every, zone, missed, overlap) if is_scheduled else None
             if callable(session):
                 self.database.function_factories[session] = None
             shared.routes |= dict.fromkeys(names, Route(shared.queues, function, function=task, cron=times, **options))
@@ -319,7 +422,8 @@ class App:
         check_guard(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
         shared = self._functions_of(name)
-        shared.slots, shared.pause_after = slots, pause_after
+        shared.slots = self.defaults.get("slots") if slots is None else slots
+        shared.pause_after = self.defaults.get("pause_after") if pause_after is None else pause_after
         shared.approval = approval or shared.approval
         shared.approval_valid_seconds = approval_valid_seconds or shared.approval_valid_seconds
 
@@ -329,7 +433,8 @@ class App:
         queue = str(queue)
         if not isinstance(shared := self.routes.get(queue), FunctionRoutes):
             self._check_is_free(queue)
-            shared = self.routes[queue] = FunctionRoutes((queue,))
+            options: dict[str, Any] = {name: self.defaults.get(name) for name in _QUEUE_OPTIONS}
+            shared = self.routes[queue] = FunctionRoutes((queue,), **options)
         return shared
 
     def _check_is_free(self, queue: str) -> None:
@@ -378,12 +483,22 @@ class App:
 
         `claim.is_final` is True if the task has failed and will not be attempted again.
         """
-        try:
-            signature_of(function).bind(None, None)
-        except TypeError as error:
-            raise Misconfigured("An on_failure hook must take two arguments: the error and the claim.") from error
+        check_failure_hook(function)
         self.failure_hooks.append(function)
         return function
+
+    def has_failure_hooks(self) -> bool:
+        """For the worker: whether the App or any of its functions has an `on_failure` hook."""
+        queues = (shared for shared in self.routes.values() if isinstance(shared, FunctionRoutes))
+        functions = (route.function for shared in queues for route in shared.routes.values() if route.function)
+        return self.calls_failure_hooks and any([self.failure_hooks, *(task.failure_hooks for task in functions)])
+
+    def failure_hooks_for(self, claim: Claim) -> list[Callable[..., Any]]:
+        """For the worker: return the hooks of a task's function, and then those of the App."""
+        shared = self.routes.get(claim.queue)
+        route = shared.routes.get(claim.function or "") if isinstance(shared, FunctionRoutes) else None
+        own_hooks = route.function.failure_hooks if route and route.function else []
+        return [*own_hooks, *self.failure_hooks]
 
     def report_to_sentry(self) -> None:
         """Report each failed attempt to Sentry, in a scope of its own. You must call `sentry_sdk.init` yourself."""
@@ -412,20 +527,42 @@ def schedule_name(queue: str, function_name: str) -> str:
     return f"{FUNCTION_PREFIX}{queue}:{function_name}"
 
 
-def _message_defaults(priority: int, expires_in: Duration | None, reply_to: ReplyTo) -> MessageOptions:
+def _checked_defaults(defaults: Mapping[str, Any] | None) -> dict[str, Any]:
+    if not isinstance(defaults, Mapping | None):
+        raise Misconfigured('defaults must be a dict of options, as in defaults=dict(keep="1h").')
+    options = dict(defaults or {})
+    names = {*TaskOptions.__annotations__, "claim", "session", "steps", *_QUEUE_OPTIONS} - {*_OWN_OPTIONS}
+    for name in options.keys() - names:
+        remedy = _OPTION_REMEDIES.get(name, f"Its options are {', '.join(sorted(names))}.")
+        raise Misconfigured(f"defaults cannot have the option {name}. {remedy}")
+    check_guard(options.get("approval"), options.get("approval_valid_seconds"))
+    _check_queue_limits(options.get("slots"), options.get("pause_after"))
+    return options
+
+
+def _message_defaults(
+    priority: int, expires_in: Duration | None, reply_to: ReplyTo, keep: Duration | str | None
+) -> MessageOptions:
     try:
         defaults: MessageOptions = {"priority": OPTIONS["priority"].rule.check(priority, "priority")}
         if expires_in is not None:
             defaults["expires_in"] = OPTIONS["expires_in"].rule.check(expires_in, "expires_in")
+        if keep is not None:
+            defaults["keep"] = OPTIONS["keep"].rule.check(keep, "keep")
         defaults["reply_to"] = reply_to if reply_to in (SENDER, None) else checked_text(reply_to, "reply_to")
     except InvalidEnvelope as error:
         raise Misconfigured(f"@app.task: {error}") from None
     return defaults
 
 
-def _checked_cron(
-    function: TaskFunction[..., ..., Any], expression: str, zone: str, missed: str, overlap: bool
-) -> Cron:
+def _checked_times(
+    function: TaskFunction[..., ..., Any],
+    cron: str | None,
+    every: Duration | str | None,
+    zone: str,
+    missed: str,
+    overlap: bool,
+) -> Times:
     if len(schedule_name(function.queue, function.name).encode()) > NAME_BYTES_MAX:
         bytes_max = NAME_BYTES_MAX - len(schedule_name("", ""))
         raise Misconfigured(
@@ -434,7 +571,7 @@ def _checked_cron(
     try:
         function.message()
         check_firing(missed, overlap)
-        return Cron(expression, zone)
+        return checked_times(cron, every, zone)
     except InvalidEnvelope as error:
         raise Misconfigured(f"{function.name} cannot have this schedule: {error}") from error
 

@@ -16,6 +16,7 @@ import sqlalchemy as sa
 
 from recovery import handlers
 from recovery.errors import Misconfigured
+from recovery.model.carrying import Variables, current_values
 from recovery.model.messages import Ack, Message
 from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
@@ -67,6 +68,8 @@ class AppDatabase:
 
     _named_engine: sa.Engine | None = None
     """Keeps the engine whose URL is also the App's, because the queue for that URL lasts as long as the App."""
+    carry: Variables = ()
+    """The context variables whose text goes with each message."""
     served: Queue | None = None
     """In a process of `recovery work`: the worker's queue, which has the App's settings unless flags have won."""
 
@@ -109,6 +112,10 @@ class AppDatabase:
         shared: Any = _copy_as(_shared_class(type(queue)), queue)
         shared.app_database = self
         return shared  # type: ignore[no-any-return]
+
+    def carried_values(self) -> dict[str, str] | None:
+        """Return the present text of the App's `carry=` variables."""
+        return current_values(self.carry) if self.carry else None
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
         """Send in the transaction of `bind`, of the running function, or a new one. Await it if `bind` is async."""
@@ -278,7 +285,10 @@ class _SharedQueue:
         return getattr(self._target(), method)(*args, **kwargs)
 
     def _target(self) -> Queue:
-        return self.app_database.borrowed_queue() or _plain_copy(self)
+        queue = self.app_database.borrowed_queue() or _plain_copy(self)
+        if self.app_database.carry:
+            queue.settings = replace(queue.settings, carry=self.app_database.carry)
+        return queue
 
     send = partialmethod(_send, "send")
     send_all = partialmethod(_send, "send_all")

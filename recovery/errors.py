@@ -107,6 +107,7 @@ class NotFound(RecoveryError):
             )
         else:
             sentence = f"There is no task with the id {identity!r} in this database. `recovery list` shows the tasks."
+            sentence += " If it was sent with keep, it may have been done and deleted since."
         super().__init__(sentence)
         self.matches = tuple(matches)
 

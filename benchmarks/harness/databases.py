@@ -9,12 +9,13 @@ import secrets
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import sqlalchemy as sa
 
 from recovery import AuthContext, Envelope, Misconfigured, Queue, Receiver, migrate, open_engine
+from recovery.model.messages import generated_id
 from recovery.storage import schema
 
 from .postgres import Server, free_port
@@ -270,8 +271,12 @@ def messages(count: int, name: str = "message", *, padding_bytes: int = 0) -> It
         yield Envelope(f"{name}-{number}", SENDER, {"number": number, **padding}, deadline)
 
 
-def store(queue: Queue, count: int, name: str = "message", *, padding_bytes: int = 0) -> set[str]:
-    """Store new messages in large transactions, and return their task ids."""
+def store(
+    queue: Queue, count: int, name: str = "message", *, padding_bytes: int = 0, keep: str | None = None
+) -> set[str]:
+    """Store new messages in large transactions, and return their task ids. With `keep`, they want no reply."""
     envelopes = list(messages(count, name, padding_bytes=padding_bytes))
+    if keep is not None:
+        envelopes = [replace(envelope, message_id=generated_id(), keep=keep, reply_to=None) for envelope in envelopes]
     batches = (envelopes[first : first + STORE_AT_ONCE] for first in range(0, count, STORE_AT_ONCE))
     return {ack.task_id for batch in batches for ack in queue.receive_all(batch, AUTH)}

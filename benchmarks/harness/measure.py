@@ -58,6 +58,7 @@ class Sizes:
     minutes: float = 20.0
     rate: int | None = None
     holds_snapshot: bool = False
+    uses_keep: bool = False
     has_rounds: bool = False
     """Whether `--rounds` was given."""
     round: int = 0

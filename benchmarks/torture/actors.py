@@ -32,6 +32,7 @@ from recovery import (
     Delivery,
     Envelope,
     Fenced,
+    NotFound,
     PayloadCollision,
     Queue,
     Receipt,
@@ -40,9 +41,11 @@ from recovery import (
     Unavailable,
     migrate,
 )
+from recovery.model.messages import GeneratedId
 from recovery.testing import History
 from recovery.testing.recording import RecordedQueue, RecordedReceiver
 
+from . import deletions
 from .faults import FaultLog, exit_at_a_commit, shift_clock
 from .limits import Limits
 
@@ -96,7 +99,7 @@ class Actor:
     name: str
     subject: Any
     chance: random.Random
-    listener: Listener
+    plan: Plan
     numbers: Iterator[int] = dataclasses.field(default_factory=itertools.count)
 
 
@@ -135,8 +138,10 @@ def message(message_id: str, chance: random.Random, queue: str) -> Envelope:
     key = f"{true_time() // 3:.0f}-{chance.randrange(2)}" if chance.random() < 0.3 else None
     takes_steps = queue == REQUESTS and chance.random() < 0.25
     if_open: Any = chance.choice((None, None, None, None, "skip", "replace", "unique", "debounce")) if key else None
+    keep = deletions.KEEP_SECONDS if not takes_steps and chance.random() < 0.3 else None
     return Envelope(
-        message_id=message_id,
+        message_id=message_id if keep is None else GeneratedId(message_id),
+        keep=keep,
         sender=SENDER,
         payload={"message": message_id, "text": "é" * chance.randrange(500), "takes_steps": takes_steps},
         deadline=true_time() + seconds,
@@ -201,7 +206,7 @@ def result(claim: Claim) -> dict[str, Any]:
 
 def deliver(actor: Actor) -> None:
     """Deliver a reply with the library's own loop, or by hand."""
-    queue, receiver = actor.subject, RemoteReceiver(actor.listener)
+    queue, receiver = actor.subject, RemoteReceiver(actor.plan.listener)
     if actor.chance.random() < 0.5:
         delivered = queue.dispatch_once(receiver, actor.name)
     elif delivered := queue.claim_reply(actor.name):
@@ -242,7 +247,7 @@ class RemoteReceiver:
 
 def accept(actor: Actor) -> None:
     """Store one reply and apply its effect; now and then lose the answer."""
-    with contextlib.suppress(OSError, EOFError), actor.listener.accept() as connection:
+    with contextlib.suppress(OSError, EOFError), actor.plan.listener.accept() as connection:
         receipt = actor.subject.accept(*json.loads(connection.recv_bytes()))
         if actor.chance.random() > 0.05:
             connection.send_bytes(json.dumps(receipt.duplicate).encode())
@@ -256,9 +261,16 @@ def keep(actor: Actor) -> None:
     def look() -> None:
         actor.subject.queue.counts()
         for reply in actor.subject.queue.replies(limit=3):
-            actor.subject.queue.explain(reply.task_id)
+            with contextlib.suppress(NotFound):  # Its keep has just ended.
+                actor.subject.queue.explain(reply.task_id)
 
     actor.subject.note("read", look, lambda _: {})
+    actor.subject.queue.fire_schedules()
+    if actor.chance.random() < 0.3:
+        # SQLite would reuse the highest number if that task were deleted, and it could then not be put back.
+        newest = message(f"{actor.name}:{next(actor.numbers)}", actor.chance, "default")
+        actor.subject.receive(dataclasses.replace(newest, keep=None), AUTH)
+        deletions.delete_due(actor.plan.url, actor.plan.prefix, true_time())
     time.sleep(actor.chance.uniform(0.1, 0.5))
 
 
@@ -332,7 +344,7 @@ def _use(plan: Plan, role: str, name: str, subject: Any, chance: random.Random) 
     step, threads = STEPS[role]
     for number in range(threads):
         thread = f"{name}.{number}"
-        actor = Actor(thread, subject, random.Random(f"{plan.seed}:{thread}"), plan.listener)
+        actor = Actor(thread, subject, random.Random(f"{plan.seed}:{thread}"), plan)
         threading.Thread(target=_repeat, args=(plan, step, actor), daemon=True).start()
     until = time.monotonic() + chance.uniform(*LIFE_SECONDS)
     while time.monotonic() < until:

@@ -25,7 +25,7 @@ from recovery.testing.tables import read_queue
 
 from ..harness.databases import Database, Tables
 from ..harness.measure import say
-from . import actors, commands, limits
+from . import actors, commands, deletions, limits
 from .faults import Event, Fault, FaultLog, fill, fork, terminate_sessions, timetable
 from .proxy import losing_answers
 
@@ -65,6 +65,7 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         with tables.begin() as connection:
             connection.exec_driver_sql(f"CREATE TABLE {tables.prefix}applied (reply_id TEXT NOT NULL)")
         _set_limits(tables, rate=f"{actors.LIMITS.per_second}/second", running=actors.LIMITS.running, fair=True)
+        deletions.prepare(tables, actors.SENDER)
         possible = {
             "status": partial(_print_status, tables),
             "terminate": None if database.is_sqlite else partial(terminate_sessions, tables),
@@ -82,7 +83,9 @@ def torture(database: Database, seconds: float, seed: int, folder: Path, small_d
         say("Finishing the remaining work, then checking")
         place = Place(tables.url, tables.prefix)
         actors.until_answered(_set_limits, tables)  # Nobody claims now, and the rest need not wait for the rate.
-        problems = [*limits.violations(read_queue(place), actors.LIMITS), *drain(tables, folder)]
+        say(f"keep has deleted {deletions.restore_deleted(tables):,} tasks")
+        problems = list(deletions.judge_ticks(tables))
+        problems += [*limits.violations(read_queue(place), actors.LIMITS), *drain(tables, folder)]
         problems += _failed_processes(folder)
         operations = read_histories(in_folder(folder))
         verdict = check(operations, place, place, own_effects=f"{tables.prefix}applied", drained=True)

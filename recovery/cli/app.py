@@ -24,7 +24,7 @@ from recovery.storage.settings import SCHEMA_VARIABLE
 GROUPS: Final = {
     "Send and work": {
         "send": ("send:send", "Send a task, or a file of messages."),
-        "schedule": ("schedule:schedules", "Send tasks on a cron schedule."),
+        "schedule": ("schedule:schedules", "Send tasks on a schedule."),
         "emit": ("emit:emit", "Emit an event that tasks can wait for."),
         "wait": ("wait:wait", "Wait for a task, and print its result."),
         "work": ("work:WorkOptions", "Run a handler, a program or an agent for each task."),

@@ -248,3 +248,8 @@ def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds")
         return number
 
     return parse
+
+
+Keep = Annotated[
+    float | None, typer.Option("--keep", metavar="TIME", parser=duration(), help=OPTIONS["keep"].description)
+]

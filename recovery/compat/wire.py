@@ -97,6 +97,16 @@ def without_traces(body: Any) -> Any:
     }
 
 
+def without_carried(body: Any) -> Any:
+    """Return a request for a service of 0.4.0 or older. The App adds carried values, so they must not fail a call."""
+    if isinstance(body, list):
+        return list(map(without_carried, body))
+    if not isinstance(body, dict):
+        return body
+    nested = {name: without_carried(body[name]) for name in body.keys() & {"then", "updates", "step", "messages"}}
+    return {name: item for name, item in body.items() if name != "carried"} | nested
+
+
 def without_step_facts(update: Update) -> Update:
     """Return an update for the service of 97fd088. A difference that it does not know becomes the nearest one."""
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}

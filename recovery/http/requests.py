@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Callable, Container, Iterable
 from dataclasses import fields
 from typing import Any, Final
@@ -13,14 +12,14 @@ from starlette.requests import Request
 from recovery.errors import InvalidEnvelope
 from recovery.http.problems import NOT_FOUND, Problem
 from recovery.model.encoding.parsing import parsed_json
-from recovery.model.messages import Access, Claim, Envelope, Message
+from recovery.model.messages import Access, Claim, Envelope, GeneratedId, Message, generated_id
 from recovery.model.validation import is_text_key
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 BODY_SECONDS: Final = 30.0
 FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
 """Those of a message that follows from a task."""
-SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "hops"}
+SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops"}
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
@@ -95,7 +94,9 @@ def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[s
 def envelope_of(item: Any, access: Access) -> Envelope:
     """Return a message as the queue takes it."""
     rest = checked_target(item, access, SENT_FIELDS)
-    rest.setdefault("message_id", secrets.token_hex(12))
+    rest.setdefault("message_id", generated_id())
+    if rest.pop("has_generated_id", False) is True and isinstance(rest["message_id"], str):
+        rest["message_id"] = GeneratedId(rest["message_id"])
     return Envelope(**{"payload": None, **rest}, sender=access.name, queue=item["to"])
 
 

@@ -39,6 +39,8 @@ MEANINGS: Final = {
     "fraction": "The fraction completed, from 0 to 1.",
     "parent": "The task that sent this one.",
     "root": "The first task of its chain.",
+    "keep": "The seconds after which the task is deleted, once it is done.",
+    "carried": "The text of the sender's context variables. Visible only if you may read the payload.",
     "waiting": "Tasks that can be claimed now.",
     "later": "Tasks that can only be claimed later.",
     "oldest_at": "When the oldest waiting task became claimable.",
@@ -58,6 +60,8 @@ def schema_of(kind: Any, *, without: str = "") -> Schema:
         schemas = [schema_of(member) for member in get_args(kind)]
         is_simple = all(schema.keys() == {"type"} for schema in schemas)
         return {"type": [schema["type"] for schema in schemas]} if is_simple else {"anyOf": schemas}
+    if get_origin(kind) is dict:
+        return {"type": "object", "additionalProperties": schema_of(get_args(kind)[1])}
     if get_origin(kind) is tuple:
         return list_of(schema_of(get_args(kind)[0]))
     return {} if kind is Any else {"type": TYPES[kind]}

@@ -15,17 +15,26 @@ from recovery.storage.log import logger
 
 TASK_FIELDS: Final = ("task_id", "function", "queue", "attempt")
 _USUAL_ATTRIBUTES: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+_RESERVED: Final = _USUAL_ATTRIBUTES | {*TASK_FIELDS, "time", "level", "logger", "state", "error", "outcome"}
 
 
 def task_fields(claim: Claim | None) -> dict[str, Any]:
     """Return what names an attempt in a log. Without a claim, each value is None."""
-    return {name: getattr(claim, name, None) for name in TASK_FIELDS}
+    return carried_fields(None if claim is None else claim.carried) | {
+        name: getattr(claim, name, None) for name in TASK_FIELDS
+    }
+
+
+def carried_fields(values: dict[str, str] | None) -> dict[str, Any]:
+    """Return carried values as fields of a log record. One with the name of a built-in field gets a prefix."""
+    return {f"carried_{name}" if name in _RESERVED else name: text for name, text in (values or {}).items()}
 
 
 class TaskLogFilter(logging.Filter):
     """Adds `task_id`, `function`, `queue` and `attempt` to each log record, for use in a format such as `%(task_id)s`.
 
     Add it to a `logging.Handler`. Outside a task, all four are None. Values already on a record are not overwritten.
+    Inside a task, it also adds the values that its message has carried.
     """
 
     def __init__(self) -> None:

@@ -85,6 +85,8 @@ class Cron:
     `expression` is the form that is stored, which workers of every release can read.
     """
 
+    time_format = "%H:%M"
+
     def __init__(self, expression: str, zone: str) -> None:
         from cronsim import CronSim, CronSimError
 

@@ -64,6 +64,17 @@ def seconds(low: float, high: float) -> Rule:
     return Rule(partial(checked_seconds, low=low, high=high), {"type": "number", "minimum": low, "maximum": high})
 
 
+def span(low: float, high: float) -> Rule:
+    """Return the rule for a time span that may also be written as text, such as `1h30m`."""
+
+    def check(value: object, name: str) -> float:
+        if isinstance(value, str) and (value := parse_span(value)) is None:
+            raise InvalidEnvelope(f"Write {name} with a unit, like 90s, 5m, 1h30m or 2d, or as seconds.", field=name)
+        return checked_seconds(value, name, low, high)
+
+    return Rule(check, {"type": ["number", "string"], "minimum": low, "maximum": high})
+
+
 def one_of(choices: Sequence[str]) -> Rule:
     """Return the rule for one of a few words."""
 

@@ -15,6 +15,7 @@ from typing import (
     Any,
     Final,
     Generic,
+    Literal,
     ParamSpec,
     Protocol,
     TypedDict,
@@ -28,7 +29,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, with_unpacked_keywords
 from recovery.model.encoding.comparison import Loss
 from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name
-from recovery.model.encoding.values import plain_argument
+from recovery.model.encoding.values import can_pass_as_it_is, plain_argument
 from recovery.model.messages import FUNCTION_KEY, Ack, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import DURATION_OF, checked_time, is_text_key
@@ -46,6 +47,8 @@ C = ParamSpec("C")
 P = ParamSpec("P")
 """Those of a message: all but the claim, the session and the steps, which come from the worker."""
 R = TypeVar("R")
+H = TypeVar("H", bound=Callable[..., Any])
+CheckArguments = Literal["raise", "warn"]
 Parameter = inspect.Parameter
 logger = logging.getLogger("recovery")
 
@@ -66,6 +69,7 @@ class MessageOptions(TypedDict, total=False):
     if_open: IfOpen
     budget_usd: float
     title: str
+    keep: Duration | str | None
 
 
 class Sender(Protocol):
@@ -75,6 +79,9 @@ class Sender(Protocol):
         """Return the `Ack` or, for an async `bind`, a coroutine for it."""
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
+
+    def carried_values(self) -> dict[str, str] | None:
+        """Return the present text of the App's `carry=` variables."""
 
 
 class UnknownArgumentError(Exception):
@@ -89,6 +96,7 @@ DROPPED_FIELD: Final = (
     "Warning: The argument %s of %s has a field %r that this worker does not know, so the task runs without it. To "
     'leave such tasks to a newer worker, give the type the pydantic setting extra="forbid".'
 )
+MISMATCH: Final = "Warning: The argument %s of %s does not fit its annotation, and is passed on as it is."
 WARNINGS_MAX: Final = 100
 """For each function. The names of unknown fields come from its senders."""
 MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first attempt."
@@ -131,6 +139,8 @@ class TaskFunction(Generic[C, P, R]):
         filled_count: int,
         defaults: MessageOptions | None = None,
         sender: Sender | None = None,
+        *,
+        check_arguments: CheckArguments = "raise",
     ) -> None:
         """Do not create this yourself: use `App.task`.
 
@@ -140,6 +150,8 @@ class TaskFunction(Generic[C, P, R]):
         self.function, self.queue, self.max_attempts = function, queue, max_attempts
         self._filled_count, self._sender = filled_count, sender
         self._defaults: dict[str, Any] = {"max_attempts": max_attempts, **(defaults or {})}
+        self._passes_mismatches = check_arguments == "warn"
+        self.failure_hooks: list[Callable[..., Any]] = []
         self._warned: set[tuple[str, Loss | str]] = set()
         own_name = getattr(function, "__name__", "<none>")
         if name is None and own_name.startswith("<"):
@@ -206,6 +218,12 @@ class TaskFunction(Generic[C, P, R]):
         """
         maker: MessageMaker[P] = MessageMaker(self._payload, self.queue, self._defaults, self._sender)
         return maker.using(own_transaction=own_transaction, **options)
+
+    def on_failure(self, hook: H) -> H:
+        """Register `hook(error, claim)` for the failed attempts of this function alone. See `App.on_failure`."""
+        check_failure_hook(hook)
+        self.failure_hooks.append(hook)
+        return hook
 
     if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
 
@@ -287,12 +305,23 @@ class TaskFunction(Generic[C, P, R]):
     def _encoded(self, name: str, value: Any, reader: Reader) -> Any:
         if isinstance(reader, _NoReader):
             raise Misconfigured(reader.reason)
-        plain, losses = plain_argument(value, reader, name, self.name)
+        try:
+            plain, losses = plain_argument(value, reader, name, self.name)
+        except InvalidEnvelope:
+            if not (self._passes_mismatches and can_pass_as_it_is(value, reader, name)):
+                raise
+            self._warn_of_mismatch(name if self._is_parameter(name) else "**kwargs")
+            return value
         for path, _, _, loss in losses:
             if loss is not None and (name, loss) not in self._warned:
                 self._warned.add((name, loss))
                 logger.warning("Warning: In a message for %s, %s%s %s.", self.name, name, path, loss.value)
         return plain
+
+    def _warn_of_mismatch(self, name: str) -> None:
+        if (name, MISMATCH) not in self._warned:
+            self._warned.add((name, MISMATCH))
+            logger.warning(MISMATCH, name, self.name)
 
     def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
         """For the worker: return a key of a payload that is no parameter here, but could be one in other code."""
@@ -331,6 +360,9 @@ class TaskFunction(Generic[C, P, R]):
             value = self._readers[name].read(plain)
         except MismatchError as mismatch:
             if not mismatch.is_unknown_part:
+                if self._passes_mismatches and not isinstance(self._readers[name], _NoReader):
+                    self._warn_of_mismatch(name if self._is_parameter(name) else "**kwargs")
+                    return plain
                 raise MismatchError(name, mismatch.details) from None
             key = None if mismatch.rule == "enum" else mismatch.location[-1]
             part = (
@@ -376,7 +408,8 @@ class MessageMaker(Generic[P]):
         return await sender.send_async(self._message(args, kwargs), own_transaction=self._own_transaction)
 
     def _message(self, args: Sequence[Any], kwargs: dict[str, Any]) -> Message:
-        return Message(self._queue, self._payload(args, kwargs), **self._options)
+        carried = None if self._sender is None else self._sender.carried_values()
+        return Message(self._queue, self._payload(args, kwargs), carried=carried, **self._options)
 
     @overload
     def on(self, connection: Bind) -> JoinedFunction[P, Ack]: ...
@@ -411,6 +444,14 @@ class JoinedFunction(Generic[P, R]):
     def using(self, **options: Unpack[MessageOptions]) -> JoinedFunction[P, R]:
         """See `TaskFunction.using`."""
         return JoinedFunction(self._maker.using(**options), self._send)
+
+
+def check_failure_hook(hook: Callable[..., Any]) -> None:
+    """Raise Misconfigured unless a function can be called with an error and a claim."""
+    try:
+        signature_of(hook).bind(None, None)
+    except TypeError as error:
+        raise Misconfigured("An on_failure hook must take two arguments: the error and the claim.") from error
 
 
 def _checked_sender(sender: Sender | None) -> Sender:

@@ -11,11 +11,13 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds
+from recovery.model.carrying import CARRIED
+from recovery.model.durations import ago
+from recovery.model.fields import TEXT_KEY, TIME, TITLE, Rule, integer, one_of, seconds, span
 from recovery.model.inputs.costs import BUDGET
 from recovery.model.messages import DEFAULT_MAX_ATTEMPTS, DefaultNumber
 from recovery.model.traces import TRACEPARENT
-from recovery.model.validation import DURATION_OF, checked_int
+from recovery.model.validation import DURATION_OF, TIME_MAX, checked_int
 
 EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
@@ -23,6 +25,7 @@ ATTEMPTS_MAX: Final = 10
 ATTEMPTS_LIMIT: Final = 1_000_000
 """The most that the setting `attempts_max` can allow."""
 PRIORITY_MAX: Final = 9
+KEEP_SECONDS_MIN: Final = 60.0
 SKIP: Final = "skip"
 REPLACE: Final = "replace"
 UNIQUE: Final = "unique"
@@ -96,6 +99,15 @@ class Options:
     title: str | None = option(
         None, TITLE, "A searchable one-line label, shown in task lists.", is_content=False, is_shown=False
     )
+    keep: float | None = option(
+        None,
+        span(KEEP_SECONDS_MIN, TIME_MAX),
+        "Delete the task this long after it is done, like 1h. From a minute up to the retention, which is the default.",
+        is_content=False,
+    )
+    carried: str | None = option(
+        None, CARRIED, "The text of the sender's context variables, by name.", is_content=False, is_shown=False
+    )
 
     def changed_options(self) -> dict[str, Any]:
         """Return the options that differ from their defaults."""
@@ -146,4 +158,7 @@ def _checked_attempts(value: object, attempts_max: int) -> Any:
 def describe_options(task: object) -> list[str]:
     """Return what is special about a task in words, such as `priority 3`."""
     values = {name: getattr(task, name) for name in STORED_OPTIONS if OPTIONS[name].is_shown}
-    return [f"{name.replace('_', ' ')} {value!r}" for name, value in values.items() if value != OPTIONS[name].default]
+    texts = {name: repr(value) for name, value in values.items() if value != OPTIONS[name].default}
+    if "keep" in texts:
+        texts["keep"] = ago(values["keep"])
+    return [f"{name.replace('_', ' ')} {text}" for name, text in texts.items()]

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.cron import Cron
 from recovery.model.encoding.canonical import canonical_json
 from recovery.model.fields import one_of
 from recovery.model.inputs.messages import Limits, listed_message
+from recovery.model.intervals import Times
 from recovery.model.messages import Message
 from recovery.model.validation import checked_text
 
@@ -42,8 +42,10 @@ class Skip:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """A message that is sent on a cron schedule. Times are seconds since the epoch.
+    """A message that is sent on a schedule. Times are seconds since the epoch.
 
+    - `cron`: the cron expression, or a text such as `@every 90s` for an interval.
+    - `every`: the seconds of an interval.
     - `options`: the message's options that differ from their defaults, except for `title`.
     - `paused`: who paused the schedule, and why. A paused schedule has no `next_at`.
     - `last_at`: the latest scheduled time that created a task.
@@ -70,6 +72,7 @@ class Schedule:
     skips: tuple[Skip, ...]
     error: str | None
     question: str | None = field(default=None, kw_only=True)
+    every: float | None = field(default=None, kw_only=True)
 
     @property
     def skips_for_question(self) -> bool:
@@ -87,7 +90,7 @@ def check_firing(missed: object, overlap: object) -> None:
 
 
 def checked_schedule(
-    name: str, cron: str, message: Message, zone: str, missed: str, overlap: bool, settings: Limits
+    name: str, times: Times, message: object, missed: str, overlap: bool, settings: Limits
 ) -> dict[str, Any]:
     """Return the columns that define a schedule. Raises InvalidEnvelope, or Misconfigured without a principal."""
     if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
@@ -102,15 +105,14 @@ def checked_schedule(
                 f"{option} cannot be set on a schedule, because all its tasks would share the value. Leave it out.",
                 field=option,
             )
-    checked = replace(listed_message(message, "message", settings), traceparent=None)
-    times = Cron(cron, zone)
+    checked = replace(listed_message(message, "message", settings), traceparent=None, carried=None)
     times.next_after(time.time())
     return {
         "name": name,
         "cron": times.expression,
-        "zone": zone,
+        "zone": times.zone,
         "missed": missed,
         "overlap": overlap,
-        "options": canonical_json(replace(checked, title=None).changed_options()),
-        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", "title")},
+        "options": canonical_json(replace(checked, title=None, keep=None).changed_options()),
+        **{field: getattr(checked, field) for field in ("sender", "queue", "payload", "reply_to", "title", "keep")},
     }

@@ -41,11 +41,20 @@ class FunctionStats:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """The flow of each active queue, and the task functions, those with the most failures and tasks first."""
+    """The flow of each active queue, and the task functions, those with the most failures and tasks first.
+
+    `deleted_early` names the queues in which `keep` has deleted tasks. Counts of done tasks leave those out.
+    """
 
     as_of: float
     queues: tuple[QueueFlow, ...] = ()
     functions: tuple[FunctionStats, ...] = ()
+    deleted_early: tuple[str, ...] = ()
+
+
+def deleted_early_note(queues: Iterable[str]) -> str:
+    """Return the sentence that stands beside counts which miss the tasks that `keep` has deleted."""
+    return f"Counts leave out the done tasks that keep has deleted in {', '.join(map(repr, queues))}."
 
 
 def slots_of(queue: str, workers: Iterable[WorkerStatus]) -> WorkerSlots | None:

@@ -174,6 +174,8 @@ class Backlogs(Repository):
             self._add(history, sample, tasks.c.received_at, first_claim, has_waited_before)
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
+        if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
+            history.fill_in_deleted(self.now - deleted_until, self.now - backlog.oldest_at)
         return history
 
     def _add(

@@ -16,6 +16,7 @@ from recovery.model.overview import QUESTIONS, UNSETTLED
 from recovery.model.suggestions import suggested
 from recovery.operations.attention import overview
 from recovery.repositories import CallerRepository, Unit
+from recovery.repositories.early_deletion import EarlyDeletionRepository
 from recovery.repositories.tasks.queries import UNREADABLE, decoded
 from recovery.storage.backends.postgresql.migrations import SPLIT, repair_of_split
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
@@ -58,6 +59,7 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     yield from (_sqlite if connection.dialect.name == "sqlite" else _postgresql)(connection, settings)
     yield from _data(connection, settings)
     yield from _unswept(connection, settings)
+    yield from _kept_by_replies(connection, settings)
     for concern in overview(connection, settings).attention:
         if concern.kind not in (QUESTIONS, UNSETTLED):  # They are no news, and monitoring reads the exit code.
             yield Finding("warning", concern.sentence, concern.command)
@@ -143,6 +145,16 @@ def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]
         yield Finding("warning", f"Suspended tasks whose calls have all ended: {count}.", remedy)
     if count := len(callers.ended_with_open_calls()):
         yield Finding("warning", f"Ended tasks that still have open calls: {count}.", remedy)
+
+
+def _kept_by_replies(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+    if rows := EarlyDeletionRepository(Unit(connection, settings)).held_by_replies():
+        yield Finding(
+            "warning",
+            f"Tasks in {rows[0].queue!r} stay longer than their keep, because their replies to {rows[0].recipient!r} "
+            "are not delivered.",
+            "If nobody collects these replies, send with reply_to=None, or with --no-reply.",
+        )
 
 
 def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:

@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 
 import sqlalchemy as sa
 
-from recovery.errors import Busy, CommitUnknown, ReadOnly, RecoveryError, StatementFailed, Unavailable
+from recovery.errors import Busy, CommitUnknown, InvalidEnvelope, ReadOnly, RecoveryError, StatementFailed, Unavailable
+from recovery.model.intervals import is_interval, stored_times
 from recovery.model.messages import Ack
 from recovery.repositories import ScheduleRepository, Unit
 from recovery.repositories.schedules import ScheduleTimeRow
@@ -23,9 +24,9 @@ logger = logging.getLogger("recovery")
 
 
 class Fired(NamedTuple):
-    """The tasks that were sent, and how long it is until the next whole minute by the database's clock.
+    """The tasks that were sent, and how long it is until the next interval or whole minute by the database's clock.
 
-    No schedule has a time before that, not even one that is added meanwhile.
+    Only an interval that is added or unpaused meanwhile can have a time before that.
     """
 
     acks: list[Ack]
@@ -34,9 +35,9 @@ class Fired(NamedTuple):
 
 def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
     """Fire what is due. If nothing is, this only reads. Raises Busy at the end if a schedule was locked."""
-    now, due = transactions.read(lambda connection: _look(ScheduleRepository(Unit(connection, settings))))
+    now, upcoming = transactions.read(lambda connection: _look(ScheduleRepository(Unit(connection, settings))))
     began, acks, busy = time.monotonic(), [], None
-    for row in due:
+    for row in (row for row in upcoming if row.next_at <= now):
         try:
             acks.append(_fire(transactions, settings, row))
         except Busy as error:
@@ -44,12 +45,17 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
     if busy is not None:
         raise busy
     spent_seconds = time.monotonic() - began if settings.clock is None else 0.0
-    return Fired([ack for ack in acks if ack], MINUTE_SECONDS - now % MINUTE_SECONDS - spent_seconds)
+    waits = [MINUTE_SECONDS - now % MINUTE_SECONDS]
+    for row in upcoming:
+        if is_interval(row.cron) and row.error is None:
+            with suppress(InvalidEnvelope):
+                waits.append(stored_times(row.cron, "UTC").next_after(now) - now)
+    return Fired([ack for ack in acks if ack], min(waits) - spent_seconds)
 
 
 def _look(schedules: ScheduleRepository) -> tuple[float, list[ScheduleTimeRow]]:
     now = schedules.now()
-    return now, schedules.due(now)
+    return now, schedules.upcoming(now)
 
 
 def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow) -> Ack | None:

@@ -47,6 +47,19 @@ class History:
         if start_age is not None:
             self.started[self._position(start_age)] += count
 
+    def fill_in_deleted(self, stored_seconds: float, oldest_wait_seconds: float) -> None:
+        """Make up for the starts that `keep` has deleted, by assuming the highest rate that the stored ones allow.
+
+        The arrivals are known only since the oldest waiting task, so nothing before that is judged.
+        """
+        stored_steps = max(1, int(stored_seconds // STEP_SECONDS))
+        self.reliable_steps = min(self.reliable_steps, max(stored_steps, int(oldest_wait_seconds // STEP_SECONDS)))
+        stored_starts = sum(self.started[-stored_steps:])
+        starts_per_step = (stored_starts + NOISE_FACTOR * math.sqrt(stored_starts + 1)) / stored_steps
+        for age in range(stored_steps, self.reliable_steps):
+            self.add(max(0.0, starts_per_step - self.started[self._position(age)]), self.steps, age)
+            self.is_estimate = True
+
     def _position(self, age: int) -> int:
         return self.steps - 1 - min(max(age, 0), self.steps - 1)
 

@@ -25,6 +25,7 @@ from recovery.repositories import (
     Unit,
     WorkerRepository,
 )
+from recovery.repositories.early_deletion import EarlyDeletionRepository, Position
 from recovery.repositories.keys import IN_LINE_MS
 from recovery.repositories.leases import OVERDUE_MAX
 from recovery.repositories.public import Units
@@ -74,7 +75,7 @@ def purge_tasks(
 
     `until` is when to stop in any case, by the monotonic clock.
     """
-    deleted = 0
+    deleted = delete_early(transactions, settings, until=until)
     after: int | None = 0
     while after is not None and time.monotonic() < until:
         purged, seconds = _timed(transactions, settings, RetentionRepository.delete_after, after)
@@ -83,6 +84,20 @@ def purge_tasks(
         after = None if yields and purged.has_rival else purged.after
         if after is not None:
             time.sleep(seconds * (REST_WHEN_BEHIND if purged.late_seconds > BEHIND_SECONDS else REST))
+    return deleted
+
+
+def delete_early(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> int:
+    """Delete the tasks whose `keep` has ended, and return their number. If none is due, this only reads."""
+    if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
+        return 0
+    deleted = 0
+    after: Position | None = Position()
+    while after is not None and time.monotonic() < until:
+        (count, after), seconds = _timed(transactions, settings, RetentionRepository.delete_early, after)
+        deleted += count
+        if after is not None:
+            time.sleep(seconds * REST_WHEN_BEHIND)
     return deleted
 
 

@@ -18,6 +18,7 @@ from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
+from recovery.repositories.early_deletion import EarlyDeletionRepository
 from recovery.repositories.entries import TASK, Kind
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.clock import NOW
@@ -87,7 +88,13 @@ class WorkloadRepository(Repository):
             # A sample easily misses the few tasks of a quiet queue.
             may_be_missed = not ended[name] and any(sample.is_estimate for sample in self._samples)
             queues.append(QueueFlow(name, *counts, count, busy, is_estimate or may_be_missed))
-        return Workload(self.now, tuple(queues), tuple(self._functions()))
+        return Workload(self.now, tuple(queues), tuple(self._functions()), tuple(sorted(self.deleted_until)))
+
+    @cached_property
+    def deleted_until(self) -> dict[str, float]:
+        """For each queue in which `keep` has deleted tasks within the retention, when the last of them had ended."""
+        latest = EarlyDeletionRepository(self.unit).deleted_until()
+        return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
 
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
         """Count the arrivals and endings of each queue. If any come from a sample, it may have missed others too."""
@@ -126,11 +133,15 @@ class WorkloadRepository(Repository):
         return dict(usual)
 
     def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
-        """Count the tasks that were done in the last seconds, by queue and function."""
+        """Count the tasks that were done in the last seconds, by queue and function.
+
+        If `keep` has deleted some of them, the count is scaled up from the time since.
+        """
         tasks = self.tables.tasks
         counts = defaultdict[tuple[str, str | None], float](float)
         for _, row in self._ended(self._samples, tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds):
-            counts[row.queue, row.function] += row.weight
+            stored_seconds = self.now - self.deleted_until.get(row.queue, -math.inf)
+            counts[row.queue, row.function] += row.weight * max(1.0, seconds / max(stored_seconds, MINUTE))
         return counts
 
     def _functions(self) -> list[FunctionStats]:

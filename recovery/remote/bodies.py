@@ -23,12 +23,17 @@ def claim_body(claim: Claim) -> dict[str, Any]:
 
 def message_body(message: NewMessage) -> dict[str, Any]:
     """Return a message that does not follow from a task, as the service takes it."""
-    return following_body(message) | {"message_id": message.message_id, "hops": message.hops}
+    body = following_body(message) | {"message_id": message.message_id, "hops": message.hops}
+    if message.keep is not None and message.has_generated_id:
+        body["has_generated_id"] = True
+    return body
 
 
 def following_body(message: NewMessage) -> dict[str, Any]:
     """Return a message that follows from a task, as the service takes it."""
     body = message.changed_options()  # An older service takes whatever uses no newer option.
+    if message.carried is not None:
+        body["carried"] = json.loads(message.carried)
     if not message.has_default_attempts:
         body["max_attempts"] = message.max_attempts
     if not message.inherits_recipient:

@@ -43,6 +43,8 @@ CAUSES: Final = 7
 """The first protocol with which a worker names the cause of a failure."""
 ARGUMENT_FILTER: Final = 7
 """The first protocol that lists tasks by an argument."""
+CARRIED_VALUES: Final = 7
+"""The first protocol with the carried values of a message, and with `keep`."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The settings of a service that its workers have to know."""
 

@@ -8,12 +8,12 @@ from urllib.parse import parse_qs
 
 import sqlalchemy as sa
 
-from recovery.compat.wire import missing_in_v1_service, without_traces
+from recovery.compat.wire import missing_in_v1_service, without_carried, without_traces
 from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryError, Unauthorized
 from recovery.model.messages import Actor, AuthContext, Claim
-from recovery.model.validation import checked_text
+from recovery.model.validation import TIME_MAX, checked_text
 from recovery.remote.bodies import claim_body
-from recovery.remote.protocol import STRICT_FIELDS, TOLD_LIMITS
+from recovery.remote.protocol import CARRIED_VALUES, STRICT_FIELDS, TOLD_LIMITS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
@@ -45,8 +45,9 @@ class RemoteService:
         self.knows_functions = "attempts_max" in token  # Both came with the same release.
         self.works_on: set[str] | None = None if token["operates"] else set(token["works_on"])
         self.sends_to: set[str] = set(token["sends_to"])
-        # An older service does not tell the limit of a chain, and checks it by itself.
-        limits = {"chain_tasks_max": 1_000_000} | {limit: token[limit] for limit in TOLD_LIMITS if limit in token}
+        # The service checks the limits that it does not tell: its retention and, if it is older, that of a chain.
+        limits: dict[str, Any] = {"chain_tasks_max": 1_000_000, "retention_seconds": TIME_MAX}
+        limits |= {limit: token[limit] for limit in TOLD_LIMITS if limit in token}
         self.settings = Settings(principal=token["name"], allowed_sources={token["name"]}, **limits)
 
     def close(self) -> None:
@@ -58,6 +59,8 @@ class RemoteService:
         """Send a request, and return the answer. The options are those of `Client.call`."""
         if self._is_closed:
             raise Misconfigured("This Queue is closed. Open a new one.")
+        if self.protocol < CARRIED_VALUES:
+            body = without_carried(body)
         if self.protocol == 1:
             body = without_traces(body)
             self._check_v1_offers(method, path, body)

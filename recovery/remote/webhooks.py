@@ -56,7 +56,7 @@ class WebhookReceiver:
         headers = self._headers | {
             "webhook-id": reply_id,
             "webhook-timestamp": str(int(now.timestamp())),
-            "webhook-signature": " ".join(signer.sign(reply_id, now, data) for signer in self._signers),
+            "webhook-signature": " ".join(signer.sign(reply_id, now, payload) for signer in self._signers),
         }
         try:
             answer = self._connections.request("POST", self._path, data, headers, self._timeout_seconds, reads=False)

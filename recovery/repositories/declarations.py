@@ -11,10 +11,18 @@ from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 
-from recovery.model.cron import Cron
+from recovery.model.intervals import Times, stored_times
 from recovery.repositories.base import Repository
 from recovery.repositories.rows import Row
-from recovery.repositories.schedules import KEPT_COLUMNS, ScheduleRepository, ScheduleRow, is_declarable, skipped_until
+from recovery.repositories.schedules import (
+    KEPT_COLUMNS,
+    ScheduleRepository,
+    ScheduleRow,
+    is_declarable,
+    select_schedules,
+    skipped_until,
+    time_columns,
+)
 from recovery.repositories.unit import Unit
 
 RENEW_SECONDS: Final = 30.0
@@ -75,7 +83,7 @@ class DeclarationRepository(Repository):
     def all(self) -> Declared:
         """Return what is stored."""
         table = self.tables.schedules
-        rows = {row.name: row for row in self.fetch(ScheduleRow, sa.select(table).where(is_declarable(table)))}
+        rows = {row.name: row for row in self.fetch(ScheduleRow, select_schedules(table).where(is_declarable(table)))}
         states = self.fetch(StateRow, sa.select(self.tables.schedule_states)) if rows else []
         return Declared(self._schedules.now(), rows, {state.name: state for state in states})
 
@@ -93,7 +101,7 @@ class DeclarationRepository(Repository):
         its schedules. A run that fell due after that is not lost, even if other workers have changed the schedule.
         """
         definition, former_names = declaration
-        name, cron = definition["name"], Cron(definition["cron"], definition["zone"])
+        name, cron = definition["name"], stored_times(definition["cron"], definition["zone"])
         self._fire_if_live(name)
         successor = None if (state := self._state(name)) is None else state.renamed_to
         if successor is None or successor in own_names or (renamed := self._schedules.lock(successor)) is None:
@@ -115,7 +123,7 @@ class DeclarationRepository(Repository):
         if before is not None and _has_times(before, cron):
             begin = before.next_at - 1 if before.declared_at is not None else min(begin, before.next_at - 1)
         next_at = cron.next_after(max(begin, kept["last_at"] or begin, skipped_until(row) or begin))
-        self._schedules.set(name, kept | {"next_at": next_at, "declared_at": now})
+        self._schedules.set(name, kept | time_columns(cron.expression, next_at) | {"declared_at": now})
         self._store_state(name, kept, renamed_to=None)
         if since is not None and row.error is None:  # Before another worker can change it back.
             self._schedules.fire(name)
@@ -158,5 +166,5 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, An
     return {**later, "paused": first["paused"] or second["paused"]}
 
 
-def _has_times(row: ScheduleRow, cron: Cron) -> bool:
+def _has_times(row: ScheduleRow, cron: Times) -> bool:
     return (row.cron, row.zone) == (cron.expression, cron.zone)

@@ -41,6 +41,8 @@ RESTORE: Final = "restore"
 """The subject of another such entry, which only a restore makes."""
 UPGRADE: Final = "upgrade"
 """The subject of one more such entry: the tables of release 905cba8 were converted."""
+DELETED_EARLY: Final = "deleted:"
+"""With a queue's name appended, the subject of an entry with the number 0: `keep` has deleted up to `ended_at`."""
 UNPAUSE: Final = "unpause:"
 """With a queue's name appended, the subject of an entry with the number 0 whose `attempt` counts its unpauses."""
 

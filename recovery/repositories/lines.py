@@ -14,6 +14,7 @@ from recovery.model.encoding.canonical import canonical_json, retried_task_id
 from recovery.model.inputs.messages import THEN_PREFIX, NewMessage
 from recovery.model.options import DEBOUNCE, DEBOUNCE_DELAYS_MAX, REPLACE, SKIP, UNIQUE
 from recovery.repositories.base import Repository, first_by
+from recovery.repositories.early_deletion import EarlyDeletionRepository
 from recovery.repositories.entries import TASK
 from recovery.repositories.keys import Holders, KeyRepository, blocked_tasks, name_of
 from recovery.repositories.replies import ReplyRepository
@@ -27,13 +28,14 @@ Numbered = tuple[int, NewMessage]
 class Start(NamedTuple):
     """The first state of a task. If that is an end, it has a `reason`, or a `result` as canonical JSON.
 
-    A debounced task has the time at which its burst began.
+    A debounced task has the time at which its burst began. `is_replaced` says that a debounce has cancelled it.
     """
 
     state: str = states.PENDING
     reason: str | None = None
     result: str | None = None
     burst_at: float | None = None
+    is_replaced: bool = False
 
 
 class OpenRow(NumberedRow):
@@ -43,6 +45,7 @@ class OpenRow(NumberedRow):
     message_id: str
     reply_to: str | None
     burst_at: float | None
+    keep: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +97,7 @@ class LineRepository(Repository):
         blocked = {row.number: OpenTask.stored(row) for row in self._lock_blocked(modes, own)}
         starts: dict[int, Start] = {}
         cancelled: list[tuple[OpenTask, str]] = []
+        debounced: set[int] = set()
         for number, message in messages:
             if (reason := _skip_reason(message, holder, blocked, finishing.get(self.connection))) is not None:
                 starts[number] = Start(states.CANCELLED, reason)
@@ -103,6 +107,7 @@ class LineRepository(Repository):
                 replaced.append(holder)
                 holders[name] = number
             cancelled += [(task, states.REPLACED_BY + message.task_id) for task in replaced]
+            debounced.update(task.number for task in replaced if message.if_open == DEBOUNCE)
             burst_at = min([now, *(task.burst_at or now for task in replaced)]) if message.if_open == DEBOUNCE else None
             task = OpenTask(number, message.task_id, message.is_retry, burst_at)
             if holders[name] == number:
@@ -110,7 +115,12 @@ class LineRepository(Repository):
             else:
                 blocked[number], starts[number] = task, Start(states.BLOCKED, burst_at=burst_at)
         self._cancel([(task.row, reason) for task, reason in cancelled if task.row is not None], now)
-        return starts | {task.number: Start(states.CANCELLED, why) for task, why in cancelled if task.row is None}
+        with_keep = {task.number for task, _ in cancelled if task.row is not None and task.row.keep is not None}
+        EarlyDeletionRepository(self.unit).mark_replaced(sorted(debounced & with_keep))
+        for task, why in cancelled:
+            if task.row is None:
+                starts[task.number] = Start(states.CANCELLED, why, is_replaced=task.number in debounced)
+        return starts
 
     def _lock_blocked(self, modes: set[str | None], own: dict[str, Any]) -> list[OpenRow]:
         """Lock as many of the sender's blocked tasks as these values of `if_open` need."""
@@ -166,7 +176,7 @@ def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
         sa.select(inbox.c[name]).where(inbox.c.number == tasks.c.number).label(name)
         for name in ("sender", "task_id", "message_id")
     )
-    return [*ids, tasks.c.reply_to, tasks.c.burst_at]
+    return [*ids, tasks.c.reply_to, tasks.c.burst_at, tasks.c.keep]
 
 
 @cache

@@ -10,6 +10,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.early_deletion import EarlyDeletionRepository, KeptRow, Position
 from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.endings import EndingRepository
@@ -83,6 +84,15 @@ class RetentionRepository(Repository):
         late_seconds = until - max(row.ended_at or 0.0 for row in rows)
         return Purged(after, deleted, late_seconds, has_rival=deleted < len(rows))
 
+    def delete_early(self, after: Position) -> tuple[int, Position | None]:
+        """Delete the next tasks whose `keep` has ended. Return their number, and where to go on or None at the end."""
+        early = EarlyDeletionRepository(self.unit)
+        rows, following = early.find_due(after)
+        if not rows:
+            return 0, following
+        early.record_deleted(rows)
+        return self._delete(rows), following
+
     def _with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
         """Return the numbers of the roots that have a task below them, or a retry."""
         if not roots:
@@ -98,7 +108,7 @@ class RetentionRepository(Repository):
             chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
         return chain if all(row.ended_at is not None and row.ended_at <= until for row in chain) else []
 
-    def _delete(self, rows: Sequence[ChainRow]) -> int:
+    def _delete(self, rows: Sequence[ChainRow | KeptRow]) -> int:
         """Delete tasks with their messages, replies and journals. Fences go on from the highest of them."""
         is_one, numbers = len(rows) == 1, among_parameter("numbers", [row.number for row in rows])
         outbox = self.tables.outbox
@@ -113,6 +123,7 @@ class RetentionRepository(Repository):
             self.tables.logs,
             self.tables.costs,
             self.tables.notices,
+            self.tables.deletions,
         )
         for table in (*details, outbox, self.tables.tasks):
             self.execute(_delete(table, is_one=is_one), **numbers)

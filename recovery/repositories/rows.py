@@ -121,6 +121,8 @@ class StoredTaskRow(NamedTaskRow):
     hops: int
     traceparent: str | None
     title: str | None
+    keep: float | None
+    carried: str | None
     priority: int
     received_at: float
     available_at: float

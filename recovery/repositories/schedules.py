@@ -5,18 +5,19 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import astuple, replace
 from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.errors import InvalidEnvelope, NotFound, PayloadCollision
-from recovery.model.cron import Cron
 from recovery.model.inputs.messages import listed_message
-from recovery.model.messages import Ack, Message
+from recovery.model.intervals import PREFIX, Interval, Times, is_interval, stored_times
+from recovery.model.messages import Ack, GeneratedId, Message
 from recovery.model.options import ATTEMPTS_LIMIT, SKIP
 from recovery.model.schedules import FUNCTION_PREFIX, LATE_SECONDS, MISSED, OVERLAP, Schedule, Skip
-from recovery.model.validation import checked_text, safe_text
+from recovery.model.validation import TIME_MAX, checked_text, safe_text
 from recovery.repositories.base import Repository
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import Row
@@ -27,6 +28,9 @@ from recovery.storage.clock import NOW
 from recovery.storage.settings import Settings
 
 SKIPS_MAX: Final = 10
+NEVER: Final = float(2**37)
+"""The `next_at` of an interval, in the year 6325. Earlier releases could not fire it, and so never try."""
+SKIPPING_SECONDS_MIN: Final = 120
 KEPT_COLUMNS: Final = ("paused", "last_at", "last_task_id")
 """For a function's schedule, these are also in `schedule_states`."""
 
@@ -35,6 +39,7 @@ class ScheduleTimeRow(Row):
     """When a schedule fires next, and why it could not."""
 
     name: str
+    cron: str
     next_at: float
     error: str | None
 
@@ -42,7 +47,6 @@ class ScheduleTimeRow(Row):
 class ScheduleRow(ScheduleTimeRow):
     """A whole schedule. `payload`, `options` and `skips` are JSON."""
 
-    cron: str
     zone: str
     missed: str
     overlap: bool
@@ -58,6 +62,7 @@ class ScheduleRow(ScheduleTimeRow):
     skips: str
     title: str | None
     declared_at: float | None
+    keep: float | None
 
 
 class ScheduleRepository(Repository):
@@ -66,15 +71,16 @@ class ScheduleRepository(Repository):
     def add(self, definition: dict[str, Any], *, replaces: bool) -> Schedule:
         """Store a schedule. A replaced one keeps its pause, its history and, with the same times, its next one."""
         table, name = self.tables.schedules, definition["name"]
-        next_at = Cron(definition["cron"], definition["zone"]).next_after(self.now())
-        insert = self.backend.insert_new(table, "name").values(**definition, next_at=next_at, skipped=0, skips="[]")
-        row = self.lock(name) or self.fetch_first(ScheduleRow, insert.returning(table)) or self.lock(name)
+        next_at = stored_times(definition["cron"], definition["zone"]).next_after(self.now())
+        next_time = time_columns(definition["cron"], next_at)
+        insert = self.backend.insert_new(table, "name").values(**definition, **next_time, skipped=0, skips="[]")
+        row = self.lock(name) or self.fetch_first(ScheduleRow, insert.returning(*_columns(table))) or self.lock(name)
         if row is None:  # Another transaction has added it, and a third one has removed it.
             return self.add(definition, replaces=replaces)
         if changed := {column for column, value in definition.items() if getattr(row, column) != value}:
             if not replaces:
                 raise PayloadCollision(name, "To change the schedule, use --replace (in Python, replace=True).")
-            self.set(name, definition | {"error": None} | ({"next_at": next_at} if changed & {"cron", "zone"} else {}))
+            self.set(name, definition | {"error": None} | (next_time if changed & {"cron", "zone"} else {}))
         stored = self.lock(name)
         assert stored is not None  # It is locked already.
         return _schedule(stored, self._question(stored))
@@ -82,24 +88,28 @@ class ScheduleRepository(Repository):
     def all(self) -> list[Schedule]:
         """Return all schedules, by name."""
         table = self.tables.schedules
-        rows = self.fetch(ScheduleRow, sa.select(table).order_by(table.c.name))
+        rows = self.fetch(ScheduleRow, select_schedules(table).order_by(table.c.name))
         return [_schedule(row, self._question(row)) for row in rows]
 
     def held_up(self, skips_min: int) -> list[Schedule]:
         """Return the schedules that have skipped at least so many times for their last task, which is still open."""
         table = self.tables.schedules
-        may_be = sa.select(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
+        may_be = (
+            select_schedules(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
+        )
         held_up = []
         for row in self.fetch(ScheduleRow, may_be):
             since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]
-            if not row.overlap and sum(skip.count for skip in since) >= skips_min and self._is_open(row.last_task_id):
+            is_many = sum(skip.count for skip in since) >= skips_min
+            has_lasted = is_many and since[-1].last_at - since[0].first_at >= SKIPPING_SECONDS_MIN
+            if not row.overlap and has_lasted and self._is_open(row.last_task_id):
                 held_up.append(_schedule(row, self._question(row)))
         return held_up
 
     def ahead(self, now: float) -> list[ScheduleRow]:
         """Return the schedules that would leave out times, because the clock was set back."""
         table = self.tables.schedules
-        later = sa.select(table).where(table.c.next_at > now, table.c.paused.is_(None)).order_by(table.c.name)
+        later = select_schedules(table).where(_next_at(table) > now, table.c.paused.is_(None)).order_by(table.c.name)
         return [row for row in self.fetch(ScheduleRow, later) if _is_ahead(row, now)]
 
     def pause(self, name: str, by: str | None, why: str | None) -> bool:
@@ -112,8 +122,8 @@ class ScheduleRepository(Repository):
         row = self.lock(name)
         now = self.now()
         if row is not None and (row.paused is not None or _is_ahead(row, now)):
-            next_at = Cron(row.cron, row.zone).next_after(now)
-            self.set(name, {"paused": None, "error": None, "next_at": next_at} | _history_until(row, now))
+            next_time = time_columns(row.cron, stored_times(row.cron, row.zone).next_after(now))
+            self.set(name, {"paused": None, "error": None} | next_time | _history_until(row, now))
         elif row is not None:  # An earlier release may have added it again, without its pause.
             self.set(name, {"paused": None})
         return row is not None
@@ -131,26 +141,31 @@ class ScheduleRepository(Repository):
 
     def due(self, now: float) -> list[ScheduleTimeRow]:
         """Return the schedules whose time has come."""
+        return [row for row in self.upcoming(now) if row.next_at <= now]
+
+    def upcoming(self, now: float) -> list[ScheduleTimeRow]:
+        """Return the schedules whose time has come, and the intervals, whose time can come within the minute."""
         table = self.tables.schedules
-        due = sa.select(table.c.name, table.c.next_at, table.c.error).order_by(table.c.name)
-        return self.fetch(ScheduleTimeRow, due.where(table.c.next_at <= now, table.c.paused.is_(None)))
+        rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
+        is_upcoming = (table.c.next_at <= now) | (table.c.next_at == NEVER)
+        return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 
     def fire(self, name: str) -> Ack | None:
         """Send or skip the latest time that has come, and skip those before it. Another process may have done so."""
         row, now = self.lock(name), self.now()
         if row is None or row.paused is not None or row.next_at > now:
             return None
-        cron = Cron(row.cron, row.zone)
+        cron = stored_times(row.cron, row.zone)
         at, previous, earlier = cron.elapsed(row.next_at, now)
         skips = [Skip(row.next_at, previous, earlier, MISSED)] if earlier else []
-        values: dict[str, Any] = {"next_at": cron.next_after(now), "error": None}
+        values: dict[str, Any] = time_columns(row.cron, cron.next_after(now)) | {"error": None}
         ack = None
         if row.missed == SKIP and now - at >= LATE_SECONDS:
             skips.append(Skip(at, at, 1, MISSED))
         elif not row.overlap and self._is_open(row.last_task_id):
             skips.append(Skip(at, at, 1, OVERLAP))
         else:
-            ack = self._send(row, at)
+            ack = self._send(row, time.strftime(f"%Y-%m-%dT{cron.time_format}Z", time.gmtime(at)))
             values |= {"last_at": at, "last_task_id": ack.task_id}
         self.set(name, values | _with_skips(row, skips, cron))
         return ack
@@ -158,14 +173,19 @@ class ScheduleRepository(Repository):
     def record_error(self, name: str, next_at: float, error: str) -> None:
         """Store why a time could not be fired, unless another process has fired it since."""
         table = self.tables.schedules
-        self.execute(sa.update(table).where(self._is_named(name), table.c.next_at == next_at).values(error=error))
+        self.execute(sa.update(table).where(self._is_named(name), _next_at(table) == next_at).values(error=error))
 
-    def _send(self, row: ScheduleRow, at: float) -> Ack:
-        message_id = f"{row.name}@{time.strftime('%Y-%m-%dT%H:%MZ', time.gmtime(at))}"
-        options = json.loads(row.options) | {"title": row.title}
+    def _send(self, row: ScheduleRow, time_text: str) -> Ack:
+        message_id = GeneratedId(f"{row.name}@{time_text}")
+        options = json.loads(row.options) | {"title": row.title, "keep": row.keep}
         message = Message(row.queue, decoded(row.payload), message_id=message_id, reply_to=row.reply_to, **options)
         # It was checked when it was added. The limits of whichever worker fires it do not count.
-        sender = Settings(principal=row.sender, json_bytes_max=len(row.payload.encode()), attempts_max=ATTEMPTS_LIMIT)
+        sender = Settings(
+            principal=row.sender,
+            json_bytes_max=len(row.payload.encode()),
+            attempts_max=ATTEMPTS_LIMIT,
+            retention_seconds=TIME_MAX,
+        )
         return MessageRepository(self.unit).receive([listed_message(message, "message", sender)])[0]
 
     def _question(self, row: ScheduleRow) -> str | None:
@@ -182,7 +202,7 @@ class ScheduleRepository(Repository):
     def lock(self, name: str) -> ScheduleRow | None:
         """Lock a schedule, and return its row."""
         return self.fetch_first(
-            ScheduleRow, sa.select(self.tables.schedules).where(self._is_named(name)).with_for_update()
+            ScheduleRow, select_schedules(self.tables.schedules).where(self._is_named(name)).with_for_update()
         )
 
     def set(self, name: str, values: dict[str, Any]) -> bool:
@@ -198,6 +218,24 @@ class ScheduleRepository(Repository):
         return self.tables.schedules.c.name == checked_text(name, "name")
 
 
+def time_columns(expression: str, next_at: float) -> dict[str, Any]:
+    """Return the columns that store the next time of a schedule with this expression."""
+    return {"next_at": NEVER, "interval_next_at": next_at} if is_interval(expression) else {"next_at": next_at}
+
+
+def select_schedules(table: sa.Table) -> sa.Select[Any]:
+    """Select the columns of a `ScheduleRow`."""
+    return sa.select(*_columns(table))
+
+
+def _columns(table: sa.Table) -> list[sa.ColumnElement[Any]]:
+    return [_next_at(table), *(column for column in table.c if column.name not in ("next_at", "interval_next_at"))]
+
+
+def _next_at(table: sa.Table) -> sa.Label[float]:
+    return sa.case((table.c.next_at == NEVER, table.c.interval_next_at), else_=table.c.next_at).label("next_at")
+
+
 def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
     """Whether a schedule has a name that `cron=` makes."""
     return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
@@ -210,7 +248,7 @@ def skipped_until(row: ScheduleRow) -> float | None:
 
 def _is_ahead(row: ScheduleRow, now: float) -> bool:
     try:
-        return row.next_at > Cron(row.cron, row.zone).next_after(now + LATE_SECONDS)
+        return row.next_at > stored_times(row.cron, row.zone).next_after(now + LATE_SECONDS)
     except InvalidEnvelope:  # A damaged schedule is reported when its time comes.
         return False
 
@@ -223,7 +261,7 @@ def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
     return columns
 
 
-def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Cron) -> dict[str, Any]:
+def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Times) -> dict[str, Any]:
     """Return the columns that record skipped times. Times in a row with the same reason share an entry."""
     skips = _skips(row)
     for skip in new:
@@ -246,7 +284,12 @@ def _schedule(row: ScheduleRow, question: str | None) -> Schedule:
     """Return the record of a row. What cannot be read is left empty, so that the others can still be listed."""
     objects = {name: decoded(getattr(row, name)) for name in ("payload", "options")}
     values = row._asdict() | {name: value if isinstance(value, dict) else {} for name, value in objects.items()}
-    del values["declared_at"]
+    del values["declared_at"], values["keep"]
+    if row.keep is not None:
+        values["options"]["keep"] = row.keep
+    if is_interval(row.cron):
+        with suppress(InvalidEnvelope):
+            values["every"] = float(Interval(row.cron.removeprefix(PREFIX)).seconds)
     return Schedule(
         **values | {"skips": tuple(_skips(row)), "next_at": None if row.paused else row.next_at}, question=question
     )

@@ -88,7 +88,11 @@ class ShortPaths(Repository):
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
         times = {"delay": delay, "run_at": message.run_at, "expires_in": message.expires_in, "until": message.deadline}
-        statement = _send(self.tables, tuple(inbox), tuple(task), may_be_purged=not message.has_random_id)
+        has_keep = message.keep is not None
+        if has_keep:
+            values["has_own_id"] = message.has_own_id()
+        may_be_purged = not message.has_random_id
+        statement = _send(self.tables, tuple(inbox), tuple(task), may_be_purged=may_be_purged, has_keep=has_keep)
         row = self.fetch_first(SentRow, statement, **values, **times)
         if row is not None and row.has_task:
             self.unit.announce(topics.of_queue(message.queue))
@@ -155,7 +159,7 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 
 @cache
 def _send(
-    tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str], *, may_be_purged: bool
+    tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str], *, may_be_purged: bool, has_keep: bool
 ) -> sa.Executable:
     """The times are those of `NewMessage.times`. The clock is read after the wait for another sender.
 
@@ -181,8 +185,14 @@ def _send(
         old = tables.inbox.alias("old")
         purged = sa.select(old.c.number).where(old.c.task_id == message["task_id"]).scalar_subquery()
         in_time = in_time.where(purged.is_(None))
-    task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(ONE).cte("task")
-    return built_once(sa.select(new, sa.exists().select_from(task).label("has_task")))
+    stored = tables.tasks.c["number", "available_at", "keep"] if has_keep else [ONE]
+    task = sa.insert(tables.tasks).from_select(list(values), in_time).returning(*stored).cte("task")
+    answer = sa.select(new, sa.exists().select_from(task).label("has_task"))
+    if has_keep:  # This is the row that `deletion_row` returns.
+        has_own_id = sa.bindparam("has_own_id", type_=sa.Boolean)
+        row = sa.select(task.c.number, task.c.available_at + task.c.keep, has_own_id, sa.false())
+        answer = answer.add_cte(sa.insert(tables.deletions).from_select(list(tables.deletions.c), row).cte("deletion"))
+    return built_once(answer)
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:

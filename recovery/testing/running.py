@@ -158,6 +158,7 @@ def make_claim(**fields: Any) -> Claim:
     It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. It is not stored.
     """
     sender, message_id, now = fields.get("sender", "test"), fields.get("message_id", secrets.token_hex(12)), time.time()
+    fields.setdefault("received_at", now)
     claim = Claim(canonical.task_id(sender, message_id), "test", 1, 1, {}, now + 60, now + 3_600, sender, message_id)
     return replace(claim, **{"max_attempts": 3, **fields})
 

@@ -13,7 +13,7 @@ from recovery.app import FunctionRoutes
 from recovery.errors import Busy, RecoveryError
 from recovery.model.suggestions import suggested
 from recovery.model.traces import untraced
-from recovery.operations.maintenance import purge_briefly
+from recovery.operations.maintenance import delete_early, purge_briefly
 from recovery.queue import Queue, database_runtime
 from recovery.worker.background import background_thread
 from recovery.worker.cron import DeclaredSchedules
@@ -30,11 +30,13 @@ MARGIN_SECONDS: Final = 0.01
 
 
 class Chores:
-    """Stores and fires schedules at each whole minute, and sweeps once a minute. The service fires and sweeps too."""
+    """Stores and fires schedules when they are due, and sweeps once a minute. The service fires and sweeps too."""
 
     fires_schedules = True
     purges = False
     """Whether each sweep also deletes old tasks. Usually, another process does that."""
+    deletes_early = True
+    """Whether each sweep deletes the tasks whose `keep` has ended. A purge does that too."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue, self._clock = queue, queue.settings.clock
@@ -43,7 +45,7 @@ class Chores:
         self.sweep_at = self._now() + SWEEP_SECONDS
 
     def fire_if_due(self) -> None:
-        """Fire the schedules, unless that was done in this minute."""
+        """Fire the schedules, unless none can be due yet."""
         if (began := self._now()) < self._fire_at:
             return
         if not self.fires_schedules:
@@ -94,6 +96,8 @@ class Chores:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
         if self.purges:
             self.purge()
+        elif self.deletes_early:
+            self.delete_early()
         self.sweep_at = self._now() + SWEEP_SECONDS
 
     @untraced()
@@ -108,6 +112,19 @@ class Chores:
                 )
         except RecoveryError as error:
             logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)
+
+    @untraced()
+    def delete_early(self) -> None:
+        """Delete the tasks whose `keep` has ended, for a few seconds at most."""
+        if self._queue.runtime.is_service:
+            return
+        until = time.monotonic() + PURGE_SECONDS_MAX
+        try:
+            delete_early(database_runtime(self._queue).transactions, self._queue.settings, until=until)
+        except NO_ANSWER:
+            pass
+        except RecoveryError as error:
+            logger.warning("Tasks with keep could not be deleted (retrying in a minute): %s", error)
 
     @untraced()
     def warn_of_old_tasks(self) -> None:

@@ -46,16 +46,14 @@ class DeclaredSchedules:
             scheduled = {}
         if scheduled and queue.settings.principal is None:
             raise Misconfigured(
-                "A function has cron=, but the worker has no name to send its tasks under. Give the App a "
-                "principal=, or start the worker with --as NAME. If you create a Worker in Python, pass it a queue "
-                "opened with principal=..."
+                "A function has cron= or every=, but the worker has no name to send its tasks under. Give the "
+                "App a principal=, or start the worker with --as NAME. If you create a Worker in Python, pass it a "
+                "queue opened with principal=..."
             )
         for function, (cron, missed, overlap) in scheduled.items():
             name, message = schedule_name(function.queue, function.name), function.using(reply_to=None).message()
             try:
-                definition = checked_schedule(
-                    name, cron.expression, message, cron.zone, missed, overlap, queue.settings
-                )
+                definition = checked_schedule(name, cron, message, missed, overlap, queue.settings)
             except InvalidEnvelope as error:
                 raise Misconfigured(f"The schedule {name!r} cannot be stored: {error}") from error
             self._declared[name] = Declaration(

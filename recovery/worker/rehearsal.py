@@ -146,7 +146,8 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
     attempt.callee.guard = None  # Its stored steps were approved, and nothing new is run.
     attempt.replay = replay = new_replay(attempt)
     app = copy(worker.app)
-    app.failure_hooks, app.contexts = [], [*app.contexts, replay.watching]
+    app.calls_failure_hooks = False
+    app.contexts = [*app.contexts, replay.watching]
     runner = Runner(
         loop, worker.queue, app, is_inline=False, ledger=None, on_end=lambda _: loop.call_soon_threadsafe(ended.set)
     )
@@ -173,6 +174,8 @@ def _claim_on(task: Task, queue: Queue) -> Claim:
         max_attempts=task.max_attempts,
         budget_usd=request.budget_usd,
         title=task.title,
+        received_at=task.received_at,
+        carried=task.carried,
         approval=runtime.approval_of_task(task.task_id),
     )
 

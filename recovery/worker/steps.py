@@ -46,6 +46,7 @@ class CallOptions(TypedDict, total=False):
     priority: int
     max_attempts: int
     title: str
+    keep: Duration | str
 
 
 @dataclass
@@ -120,8 +121,8 @@ class Steps(_Naming):
         """Send a task to the queue `to`, wait for it, and return its result. Raises CallFailed if it does not succeed.
 
         Instead of `to` and `payload`, you can pass a `Message`, such as `function.message(...)`. The options are
-        `priority`, `max_attempts`, `delay`, `run_at`, `expires_in`, `deadline` and `title`, as in `Queue.send`. A call
-        never outlives the deadline of its caller.
+        `priority`, `max_attempts`, `delay`, `run_at`, `expires_in`, `deadline`, `title` and `keep`, as in `Queue.send`.
+        A call never outlives the deadline of its caller.
         """
         return value_of(self._take(partial(self._wanted_call, to, payload, options))[0])
 

@@ -6,7 +6,8 @@ peak counts the time of all three.
 The benchmark ages ended tasks past the retention with SQL, and the worker's own purge deletes them. Each row is a
 thirtieth of the run, with the most rows that `tasks` had in it. The wait is the time from `send` to the claim. The
 stored size includes indexes, and SQLite's write-ahead log. With `--snapshot`, another transaction holds its snapshot
-for the middle third of the run, as a long report would.
+for the middle third of the run, as a long report would. With `--keep`, nothing is aged: the tasks are sent with
+`keep="1m"` and without a reply.
 
 A value is level if it is no higher in the last sixth of the run than in the second: the rows by more than a fifth, or
 the 99th percentile of the wait by more than half. Up to two seconds of tasks and 10 ms count as noise. The worker
@@ -61,9 +62,9 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
         tables = stack.enter_context(database.new_tables())
         command = stack.enter_context(recovery_work(tables, plan))
         pool, report = stack.enter_context(ThreadPoolExecutor(1)), stack.enter_context(ExitStack())
-        sending = pool.submit(_send, command.queue, rate, sizes.payload_bytes, has_ended)
+        sending = pool.submit(_send, command.queue, rate, sizes, has_ended)
         try:
-            for point in _windows(command, 60 * sizes.minutes / WINDOWS):
+            for point in _windows(command, 60 * sizes.minutes / WINDOWS, ages=not sizes.uses_keep):
                 wait = f"{point['wait_p99_ms']:,.0f} ms" if "wait_p99_ms" in point else "unknown"
                 size = f"{point['rows']:,.0f} rows, {point['stored_mb']:,.0f} MB"
                 say(f"{database.name}, {point['part']}/{WINDOWS}: {size}, p99 of the wait {wait}")
@@ -105,14 +106,15 @@ def _one_peak(command: Command, count: int) -> float:
     return count / (count / work_rate + other_seconds)
 
 
-def _send(queue: Queue, rate: float, payload_bytes: int, has_ended: threading.Event) -> None:
+def _send(queue: Queue, rate: float, sizes: Sizes, has_ended: threading.Event) -> None:
+    keep = "1m" if sizes.uses_keep else None
     started, sent = time.monotonic(), 0
     while not has_ended.wait(SEND_SECONDS):
-        count = int(rate * (time.monotonic() - started)) - sent
-        sent += len(store(queue, min(count, 10 * STORE_AT_ONCE), unique_name(), padding_bytes=payload_bytes))
+        count = min(int(rate * (time.monotonic() - started)) - sent, 10 * STORE_AT_ONCE)
+        sent += len(store(queue, count, unique_name(), padding_bytes=sizes.payload_bytes, keep=keep))
 
 
-def _windows(command: Command, window_seconds: float) -> Iterator[Point]:
+def _windows(command: Command, window_seconds: float, *, ages: bool) -> Iterator[Point]:
     """Age the tasks that have ended, and yield the figures of each part of the run."""
     started = window_started = time.monotonic()
     aged = 0
@@ -123,7 +125,10 @@ def _windows(command: Command, window_seconds: float) -> Iterator[Point]:
             time.sleep(min(AGE_SECONDS, window_seconds))
             command.check_alive()
             most_rows = max(most_rows, _row_count(command))
-            while ended := _age_ended(command, aged):
+            while ended := _next_ended(command, aged):
+                if ages:
+                    with command.connection.begin():
+                        rows.age(command.connection, command.tables, aged, ended[-1].number)
                 aged = ended[-1].number
                 waits += [row.wait_seconds for row in ended]
                 if len(ended) < AGED_AT_ONCE:
@@ -138,8 +143,8 @@ def _windows(command: Command, window_seconds: float) -> Iterator[Point]:
         }
 
 
-def _age_ended(command: Command, after: int) -> list[sa.Row]:
-    """Age the next tasks, up to the first that is open. Raises TasksWrong unless each was done at its first attempt."""
+def _next_ended(command: Command, after: int) -> list[sa.Row]:
+    """Return the next tasks, up to the first open one. Raises TasksWrong unless each was done at its first attempt."""
     tasks = command.tables.schema.tasks
     wait_seconds = (tasks.c.claimed_at - tasks.c.received_at).label("wait_seconds")
     following = sa.select(tasks.c.number, tasks.c.state, tasks.c.attempts, tasks.c.ended_at, wait_seconds)
@@ -147,9 +152,6 @@ def _age_ended(command: Command, after: int) -> list[sa.Row]:
     ended = list(takewhile(lambda row: row.ended_at is not None, command.read(following)))
     if wrong := sum((row.state, row.attempts) != ("done", 1) for row in ended):
         raise TasksWrong(f"{wrong:,} tasks were not done at their first attempt.")
-    if ended:
-        with command.connection.begin():
-            rows.age(command.connection, command.tables, after, ended[-1].number)
     return ended
 
 

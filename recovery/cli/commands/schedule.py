@@ -20,6 +20,7 @@ from recovery.cli.options import (
     BudgetUsd,
     By,
     Check,
+    Keep,
     Schema,
     TablePrefix,
     Title,
@@ -29,10 +30,12 @@ from recovery.cli.options import (
     opened,
 )
 from recovery.cli.output.terminal import LABEL_CELLS, print_error, wrapped
-from recovery.model.cron import Cron, checked_zone
+from recovery.model.cron import checked_zone
+from recovery.model.durations import ago
 from recovery.model.encoding.display import one_line
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.inputs.costs import dollars
+from recovery.model.intervals import checked_times, stored_times
 from recovery.model.messages import DEFAULT_QUEUE, SENDER
 from recovery.model.schedules import MISSED, ONCE, OVERLAP, checked_schedule
 from recovery.model.suggestions import suggested
@@ -44,7 +47,11 @@ REASONS: Final = {MISSED: "missed", OVERLAP: "the last task was open"}
 Name = Annotated[str, typer.Argument(metavar="NAME", hidden=True)]
 Text = Annotated[str | None, typer.Argument(metavar="TEXT", hidden=True)]
 Expression = Annotated[
-    str, typer.Option("--cron", metavar="EXPRESSION", help='When to send, like "30 7 * * mon-fri" or @daily.')
+    str | None, typer.Option("--cron", metavar="EXPRESSION", help='When to send, like "30 7 * * mon-fri" or @daily.')
+]
+Every = Annotated[
+    float | None,
+    typer.Option(metavar="TIME", parser=duration(), help="Instead of --cron, send at this interval, like 90s."),
 ]
 Zone = Annotated[str, typer.Option(metavar="NAME", help="The time zone of --cron, like Europe/Berlin.")]
 Sender = Annotated[str, typer.Option("--as", metavar="NAME", help="The sender's name.")]
@@ -62,10 +69,11 @@ ExpiresIn = Annotated[
 ReplyTo = Annotated[
     str | None, typer.Option(metavar="NAME", help="The recipient of the replies.  [default: the sender]")
 ]
+NoReply = Annotated[bool, typer.Option("--no-reply", help="Do not create replies.")]
 Replace = Annotated[bool, typer.Option("--replace", help="Replace the schedule if it exists.")]
 WEEK: Final[Any] = "7d"
 
-schedules = typer.Typer(help="Send tasks on a cron schedule.", no_args_is_help=True)
+schedules = typer.Typer(help="Send tasks on a schedule.", no_args_is_help=True)
 
 
 @schedules.command("add", cls=OptionsCommand)
@@ -79,7 +87,8 @@ class ScheduleOptions(Options):
 
     name: Name
     text: Text = None
-    cron: Expression
+    cron: Expression = None
+    every: Every = None
     zone: Zone = "UTC"
     principal: Sender
     to: Target = DEFAULT_QUEUE
@@ -93,6 +102,8 @@ class ScheduleOptions(Options):
     expires_in: ExpiresIn = WEEK
     budget_usd: BudgetUsd = None
     reply_to: ReplyTo = None
+    no_reply: NoReply = False
+    keep: Keep = None
     replace: Replace = False
     check: Check = False
     url: Url
@@ -108,6 +119,7 @@ class ScheduleOptions(Options):
                     self.name,
                     self.cron,
                     message,
+                    every=self.every,
                     zone=self.zone,
                     missed=self.missed,
                     overlap=self.overlap,
@@ -121,8 +133,8 @@ class ScheduleOptions(Options):
 
     def mistakes(self) -> list[OptionError]:
         mistakes = Mistakes()
-        with mistakes.about("cron"):
-            Cron(self.cron, "UTC")
+        with mistakes.about("cron" if self.every is None else "every"):
+            checked_times(self.cron, self.every, "UTC")
         with mistakes.about("zone"):
             checked_zone(self.zone)
         check_settings(chosen(attempts_max=self.attempts_max), mistakes)
@@ -132,18 +144,23 @@ class ScheduleOptions(Options):
 
     def _checked(self) -> tuple[Message, dict[str, Any]]:
         """Return the message, and the settings of the queue that sends it."""
+        if self.no_reply and self.reply_to is not None:
+            raise UsageError("no_reply", "Give --reply-to or --no-reply, not both.")
+        recipient = None if self.no_reply else SENDER
         message = Message(
             self.to,
             payload_of(self.text, self.payload),
-            reply_to=SENDER if self.reply_to is None else self.reply_to,
+            reply_to=recipient if self.reply_to is None else self.reply_to,
             priority=self.priority,
             max_attempts=self.max_attempts,
             expires_in=self.expires_in,
             budget_usd=self.budget_usd,
             title=self.title,
+            keep=self.keep,
         )
         settings = chosen(principal=checked_text(self.principal, "--as"), attempts_max=self.attempts_max)
-        checked_schedule(self.name, self.cron, message, self.zone, self.missed, self.overlap, Settings(**settings))
+        times = checked_times(self.cron, self.every, self.zone)
+        checked_schedule(self.name, times, message, self.missed, self.overlap, Settings(**settings))
         return message, settings
 
 
@@ -172,21 +189,23 @@ def describe(queue: Queue, schedule: Schedule, *, with_notes: bool = True) -> st
 
 def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tuple[str, str]]:
     try:
-        cron = Cron(schedule.cron, schedule.zone)
+        cron = stored_times(schedule.cron, schedule.zone)
         zone, words, warnings = checked_zone(schedule.zone), f": {cron.describe()}", list(cron.warnings())
     except InvalidEnvelope:
         zone, words, warnings = None, "", []
 
     def local(at: float) -> str:
-        return datetime.fromtimestamp(at, zone or UTC).strftime("%Y-%m-%d %H:%M %Z")
+        return datetime.fromtimestamp(at, zone or UTC).strftime(f"%Y-%m-%d %H:%M{':%S' if schedule.every else ''} %Z")
 
     if schedule.title is not None:
         yield "Title", schedule.title
-    yield "When", f"{schedule.cron} in {schedule.zone}{words}"
+    yield "When", words[2:] if schedule.every else f"{schedule.cron} in {schedule.zone}{words}"
     yield from (("Note", warning) for warning in warnings if with_notes)
     yield "Sends", f"to {schedule.queue!r} as {schedule.sender!r}"
     if isinstance(schedule.options, dict) and type(usd := schedule.options.get("budget_usd")) is float:
         yield "Budget", f"{dollars(usd)} for each request"
+    if keep_seconds := schedule.options.get("keep"):
+        yield "Keeps", f"each task that is done for {ago(keep_seconds)}"
     yield "Next", str(schedule.paused) if schedule.next_at is None else local(schedule.next_at)
     if schedule.question and (question := queue.task(schedule.question)):
         command = suggested("questions", to=question.queue)

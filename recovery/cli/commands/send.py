@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import secrets
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, fields
@@ -32,6 +31,7 @@ from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
     BudgetUsd,
+    Keep,
     Sender,
     TablePrefix,
     Title,
@@ -43,7 +43,7 @@ from recovery.cli.options import (
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, print_error
 from recovery.model.encoding.parsing import parsed_json
-from recovery.model.messages import DEFAULT_QUEUE
+from recovery.model.messages import DEFAULT_QUEUE, generated_id
 from recovery.model.options import OPTIONS
 from recovery.model.suggestions import in_quotes
 from recovery.model.validation import JSON_BYTES_MAX, checked_text
@@ -135,6 +135,7 @@ def send(
     attempts_max: AttemptsMax = None,
     reply_to: ReplyTo = None,
     no_reply: NoReply = False,
+    keep: Keep = None,
     traceparent: Traceparent = None,
     text_option: Text = None,
     file_option: File = None,
@@ -151,8 +152,8 @@ def send(
 
     On its own, FILE contains messages as JSON Lines, indented objects or a JSON list. A message looks like
     {"message_id": "m-1", "payload": {"n": 1}}. It can also have queue (or to), priority, delay, run_at, expires_in,
-    deadline, max_attempts, key, if_open, budget_usd, title, reply_to, traceparent and hops. The options supply defaults
-    for these fields.
+    deadline, max_attempts, key, if_open, budget_usd, title, reply_to, keep, traceparent and hops. The options supply
+    defaults for these fields.
 
     The command stops at the first message that is refused. The messages before it are stored. You can send the whole
     file again: a message with a message_id is not stored twice.
@@ -168,7 +169,7 @@ def send(
             raise typer.BadParameter(f"Give {flags}, not both.")
     options = chosen(priority=priority, max_attempts=max_attempts, budget_usd=budget_usd, key=key, if_open=if_open)
     options |= chosen(delay=delay, run_at=moment(run_at, "--run-at"), title=title, traceparent=traceparent)
-    options |= chosen(expires_in=expires_in, deadline=moment(deadline, "--deadline"))
+    options |= chosen(expires_in=expires_in, deadline=moment(deadline, "--deadline"), keep=keep)
     options |= {"reply_to": None} if no_reply else chosen(reply_to=reply_to)
     source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
@@ -306,7 +307,7 @@ class Sending:
 
     def send_one(self, payload: dict[str, Any], message_id: str | None) -> None:
         """Store one message."""
-        message_id = secrets.token_hex(12) if message_id is None else message_id
+        message_id = generated_id() if message_id is None else message_id
         self._report([self.queue.send(self.to, payload, message_id=message_id, **self.options)], [message_id])
 
     def continue_task(self, identity: str, source: Source) -> None:
@@ -318,7 +319,7 @@ class Sending:
         task = explained(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):
             raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")
-        message_id = secrets.token_hex(12) if source.message_id is None else source.message_id
+        message_id = str(generated_id()) if source.message_id is None else source.message_id
         try:
             ack = self.queue.continue_task(
                 task.task_id, source.payload(), message_id=message_id, title=self.options.get("title")

@@ -21,6 +21,7 @@ from recovery.model.failures import short_error
 from recovery.model.labels import listed_label, subject_of
 from recovery.model.states import ASKED, TASK_PARKED
 from recovery.model.suggestions import suggested
+from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
 
 NAMED_MAX = 5
@@ -93,6 +94,8 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     lines += [*flow_lines(flows), *function_lines(workload.functions)]
     if any(flow.is_estimate for flow in flows) or any(stats.is_estimate for stats in workload.functions):
         lines.append("~ marks an estimate from a sample.")
+    if workload.deleted_early:
+        lines.append(wrapped(deleted_early_note(workload.deleted_early)))
     replies = f"Replies  {current.replies_to_deliver} to deliver"
     if totals:
         delivery = queue.counts().delivery

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import secrets
 import stat
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from recovery import Envelope, InvalidEnvelope
 from recovery.cli.input.files import open_input, text_chunks
 from recovery.model.encoding.parsing import passed_limit
+from recovery.model.messages import generated_id
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import JSON_BYTES_MAX
 
@@ -159,7 +159,7 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
         if type(value) is float and value.is_integer() and name in values:  # A table's export writes 3 as 3.0.
             values[name] = int(value)
     if "message_id" not in values:
-        values["message_id"] = secrets.token_hex(12)
+        values["message_id"] = generated_id()
     return Envelope(**values)
 
 

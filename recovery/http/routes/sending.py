@@ -56,6 +56,9 @@ def message_schemas(attempts_max: int) -> dict[str, Schema]:
         "message_id": described(
             KEY, "Your own id (an idempotency key). Sending the same message with it again creates no second task."
         ),
+        "has_generated_id": described(
+            BOOLEAN, "True if `message_id` is random and no idempotency key. Otherwise `keep` is at least 3 days."
+        ),
         "hops": INTEGER | {"minimum": 0} | meaning("hops"),
         "parent": described(
             OWN_CLAIM.schema, "The claim on the task that sends this message. Not allowed in a list of messages."

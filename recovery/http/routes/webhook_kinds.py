@@ -13,7 +13,6 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-import standardwebhooks
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -152,7 +151,9 @@ class FromStandard(Incoming):
     def handshake(self) -> Response | None:
         if not (challenge := self._request.headers.get("webhook-challenge")):
             return None
-        proof = standardwebhooks.Webhook(self._secret).endpoint_verification_response(challenge)
+        # The library has this only from 1.4 on, and applications pin older releases.
+        key = hmac.digest(standard_key(self._secret), b"wev-v1", "sha256")
+        proof = "v1," + base64.b64encode(hmac.digest(key, challenge.encode(), "sha256")).decode()
         return Response(status_code=204, headers={"webhook-challenge-response": proof})
 
     async def signed_body(self) -> bytes:

@@ -6,6 +6,7 @@ equal. A result need not, because no annotation reads it. An error names types a
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import UnionType
@@ -34,6 +35,20 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
             return plain, changed
         problem = _difference_problem(difference, reader.annotation, name)
     raise InvalidEnvelope(f"{subject} {problem}.", field=name)
+
+
+def can_pass_as_it_is(value: Any, reader: Reader, name: str) -> bool:
+    """Whether an argument that does not fit its annotation is plain JSON that a worker would not put off."""
+    try:
+        plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))
+        if first_difference(value, plain) is not None:
+            return False
+        reader.read(plain)
+    except InvalidEnvelope:
+        return False
+    except MismatchError as mismatch:
+        return not mismatch.is_unknown_part
+    return True
 
 
 def plain_result(value: Any, function: Callable[..., Any] | None, field: str = "result") -> Any:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-import secrets
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Protocol
 
 from recovery.errors import InvalidEnvelope, Misconfigured, Unauthorized
 from recovery.model import states
+from recovery.model.carrying import CARRIED, Variables, current_values
 from recovery.model.encoding.canonical import fingerprint, own_message_id, retry_id, retry_message_id
 from recovery.model.encoding.canonical import task_id as make_task_id
 from recovery.model.encoding.conversion import is_model
@@ -19,14 +19,17 @@ from recovery.model.messages import (
     AuthContext,
     DefaultNumber,
     Envelope,
+    GeneratedId,
     Message,
     Payload,
+    generated_id,
 )
 from recovery.model.options import OPTIONS, STORED_OPTIONS, Options, checked_options
 from recovery.model.traces import current_traceparent
 from recovery.model.validation import checked_int, checked_text, encoded_json, plain_name, without_models
 
 STORED: Final = "stored"
+RESERVED_PREFIX: Final = "recovery:"
 THEN_MAX: Final = 100
 THEN_PREFIX: Final = "recovery:then:"
 HOPS_MAX: Final = 2**31 - 1
@@ -53,6 +56,12 @@ class Limits(Protocol):
     @property
     def result_bytes_max(self) -> int: ...
 
+    @property
+    def retention_seconds(self) -> float: ...
+
+    @property
+    def carry(self) -> Variables: ...
+
 
 class StoredMessage(Protocol):
     """The row of a message."""
@@ -71,6 +80,7 @@ class StoredTask(StoredMessage, Protocol):
     payload: str
     hops: int
     traceparent: str | None
+    carried: str | None
     queue: str
     state: str
     deadline: float
@@ -98,6 +108,8 @@ class NewMessage(Options):
     """Whether the sender gave no `max_attempts` (clause 4.27). That is no part of the fingerprint."""
     has_random_id: bool = False
     """Whether its id was generated just now, so that no earlier message can have had it."""
+    has_generated_id: bool = False
+    """Whether recovery has made its id up, here or in the command or the client that has sent it."""
     is_retry: bool = False
     inherits_recipient: bool = False
     """Whether the reply goes to whoever gets that of the parent (clause 6.4)."""
@@ -106,6 +118,10 @@ class NewMessage(Options):
     """Of a child: the fields of its fingerprint."""
     result: str | None = field(default=None, repr=False)
     """Canonical JSON, if a person has given the task its result."""
+
+    def has_own_id(self) -> bool:
+        """Whether the sender has chosen its id, which is then an idempotency key."""
+        return not (self.has_generated_id or self.message_id.startswith(RESERVED_PREFIX))
 
     def place(self) -> dict[str, int | None]:
         """Return the numbers of the parent and of the root (clause 6.1). A retry has those of the first task."""
@@ -145,7 +161,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
     queue = checked_text(to, "to")
     has_random_id = fields["message_id"] is None
     if has_random_id:
-        fields["message_id"] = secrets.token_hex(12)
+        fields["message_id"] = generated_id()
     plain: Any = payload
     if type(payload) is not dict and is_model(payload):
         plain = without_models(payload, "payload", is_payload=True)
@@ -163,8 +179,9 @@ def listed_message(message: Message, field_name: str, settings: Limits) -> NewMe
 
 
 def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
-    message_id = checked_text(envelope.message_id, "message_id")
-    if message_id.startswith("recovery:"):
+    has_generated_id = type(envelope.message_id) is GeneratedId
+    message_id = checked_text(str(envelope.message_id) if has_generated_id else envelope.message_id, "message_id")
+    if message_id.startswith(RESERVED_PREFIX):
         raise InvalidEnvelope("message_id must not begin with 'recovery:'.", field="message_id")
     if envelope.kind != "task":
         raise InvalidEnvelope("kind must be 'task'.", field="kind")
@@ -180,8 +197,18 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
         queue=checked_text(envelope.queue, "queue"),
         reply_to=_recipient(envelope),
         has_default_attempts=type(envelope.max_attempts) is DefaultNumber,
+        has_generated_id=has_generated_id,
         **checked_options(envelope, settings.attempts_max),
     )
+    if message.keep is not None and message.keep > settings.retention_seconds:
+        raise InvalidEnvelope(
+            f"keep must be at most the retention, which is {settings.retention_seconds / 86_400:g} days. To keep tasks "
+            "longer, raise the setting retention_seconds.",
+            field="keep",
+            limit=settings.retention_seconds,
+        )
+    if settings.carry and message.carried is None and (values := current_values(settings.carry)):
+        message.carried = CARRIED.check(values, "carried")
     message.traceparent = message.traceparent or current_traceparent()
     message.fingerprint = fingerprint(message.payload, _identity(message))
     return message
@@ -209,6 +236,7 @@ def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
     """Return a message that stands below the row of a task. It may be called again, if the transaction is repeated."""
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
+    child.carried = message.carried or parent.carried
     child.identity = _identity(message) | {"parent": parent.task_id}
     child.fingerprint = fingerprint(message.payload, child.identity)
     child.hops = parent.hops + 1  # Whatever the message says (clause 6.1).

@@ -108,6 +108,6 @@ def _with_message(queue: Queue, claim: Claim) -> Claim:
     """Return a claim with the payload and the options of its task, if they can be read."""
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:
-            names = ("payload", "sender", "deadline", "max_attempts", "key", "title")
+            names = ("payload", "sender", "deadline", "max_attempts", "key", "title", "received_at", "carried")
             return replace(claim, **{name: getattr(task, name) for name in names})
     return claim

@@ -12,7 +12,7 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from recovery.errors import Busy, RecoveryError
-from recovery.integrations.logs import TASK_FIELDS
+from recovery.integrations.logs import TASK_FIELDS, carried_fields
 from recovery.model.encoding.display import one_line
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED, WORKER_STOPPED
@@ -203,6 +203,7 @@ def log_outcomes(outcomes: Sequence[Outcome]) -> None:
     for outcome in outcomes:
         has_failed = outcome.kind in FAILURES or outcome.state == FAILED
         if has_failed or wants_all:
+            own_fields = {name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value}
             task_logger.log(
                 logging.WARNING if has_failed else logging.INFO,
                 "Task %s of %s is %s after attempt %d%s",
@@ -211,5 +212,5 @@ def log_outcomes(outcomes: Sequence[Outcome]) -> None:
                 outcome.state,
                 outcome.attempt,
                 f": {one_line(outcome.error)}" if outcome.error else "",
-                extra={name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value},
+                extra=carried_fields(outcome.carried) | own_fields,
             )

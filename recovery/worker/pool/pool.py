@@ -167,6 +167,7 @@ class WorkerPool:
             if config.reload:
                 threading.Thread(target=_retire_on_change, args=[worker, reporter], daemon=True).start()
             worker.chores.purges = config.purges and number == 1 and self._needs_app()
+            worker.chores.deletes_early = number == 1 and not config.purges
             worker.on_stuck = partial(_kill_process, worker)
             worker.execution_state.tasks_left = config.max_tasks or math.inf
             if worker.execution_state.slot_count == 1:  # With more, a program may belong to any attempt.
@@ -195,6 +196,7 @@ class WorkerPool:
         if self._config.purges:
             worker.chores.purge()
         elif self._config.drain:
+            worker.chores.delete_early()
             worker.chores.warn_of_old_tasks()
 
     def _wait_for_fix(self, error: Misconfigured, reporter: Reporter) -> int:
@@ -260,7 +262,7 @@ class WorkerPool:
         # An App sets up its log when it is imported, and is told of the failures that its own process could not report.
         app = self._load(queue) if self._config.is_app and failures else None
         log_outcomes(outcomes)
-        if isinstance(app, App) and app.failure_hooks:
+        if isinstance(app, App) and app.has_failure_hooks():
             call_failure_hooks(self._new_worker(queue, 1), failures)
 
     def _report(self, reporter: Reporter, outcomes: Sequence[Outcome]) -> None:

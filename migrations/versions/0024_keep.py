@@ -1,0 +1,35 @@
+"""Let a task be deleted early and carry context values, and let a schedule have an interval.
+
+Existing tables only get nullable columns, which takes no time however many rows they have.
+"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0024"
+down_revision = "0023"
+
+
+def upgrade() -> None:
+    prefix = op.get_context().opts["table_prefix"]
+    op.add_column(f"{prefix}inbox", sa.Column("carried", sa.Text))
+    op.add_column(f"{prefix}tasks", sa.Column("keep", sa.Double))
+    op.add_column(f"{prefix}task_schedules", sa.Column("keep", sa.Double))
+    op.add_column(f"{prefix}task_schedules", sa.Column("interval_next_at", sa.Double))
+    table = f"{prefix}task_deletions"
+    number = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
+    op.create_table(
+        table,
+        sa.Column("number", number, nullable=False, autoincrement=False),
+        sa.Column("check_at", sa.Double, nullable=False),
+        sa.Column("has_own_id", sa.Boolean, nullable=False),
+        sa.Column("is_replaced", sa.Boolean, nullable=False),
+        sa.PrimaryKeyConstraint("number", name=f"pk_{table}"),
+    )
+    op.create_index(f"ix_{table}_check_at", table, ["check_at", "number"])
+
+
+def downgrade() -> None:
+    raise NotImplementedError("Downgrades are not supported. Restore a backup instead.")

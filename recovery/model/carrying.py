@@ -1,0 +1,65 @@
+"""Context variables whose text travels with each message, such as the id of a web request (clause 4.35)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
+from typing import Any, Final
+
+from recovery.errors import InvalidEnvelope, Misconfigured
+from recovery.model.encoding.canonical import canonical_json
+from recovery.model.fields import Rule
+from recovery.model.validation import encoded_json, is_text_key
+
+VARIABLES_MAX: Final = 16
+CARRIED_BYTES_MAX: Final = 4_096
+Variables = Sequence[ContextVar[Any]]
+
+
+def checked_variables(variables: Iterable[ContextVar[Any]]) -> Variables:
+    """Return the value of `carry=` as a tuple. Raises Misconfigured."""
+    listed = tuple(variables) if isinstance(variables, Iterable) else (None,)
+    names = {variable.name for variable in listed if isinstance(variable, ContextVar) and is_text_key(variable.name)}
+    if len(names) < len(listed) or len(listed) > VARIABLES_MAX:
+        raise Misconfigured(
+            f"carry must be a list of up to {VARIABLES_MAX} contextvars.ContextVar objects with different names, as "
+            "in carry=[request_id]."
+        )
+    return listed
+
+
+def current_values(variables: Variables) -> dict[str, str] | None:
+    """Return the text of each variable that is set and not None, or None if there is no such variable."""
+    values = {variable.name: variable.get(None) for variable in variables}
+    return {name: str(value) for name, value in values.items() if value is not None} or None
+
+
+def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
+    """Set those of the variables for which a message has carried a value."""
+    for variable in variables:
+        if values and variable.name in values:
+            variable.set(values[variable.name])
+
+
+def decoded_values(text: str | None) -> dict[str, str] | None:
+    """Return the values that are stored with a message."""
+    return None if text is None else dict(json.loads(text))
+
+
+def _encoded_values(values: object, field: str) -> str | None:
+    is_valid = type(values) is dict and all(is_text_key(name) and type(text) is str for name, text in values.items())
+    if not is_valid:
+        raise InvalidEnvelope(f"{field} must be a dict of names and strings.", field=field)
+    if len(canonical_json(values).encode(errors="replace")) > CARRIED_BYTES_MAX:
+        raise InvalidEnvelope(
+            f"The carried values must have at most {CARRIED_BYTES_MAX} bytes together, as JSON. Shorten them where "
+            "you set them, or pass them as arguments.",
+            field=field,
+            limit=CARRIED_BYTES_MAX,
+        )
+    return encoded_json(values, field, CARRIED_BYTES_MAX) if values else None
+
+
+CARRIED: Final = Rule(_encoded_values, {"type": "object", "additionalProperties": {"type": "string"}})
+"""Its check returns the JSON text that is stored."""

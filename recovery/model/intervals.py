@@ -1,0 +1,73 @@
+"""The times of a schedule: a cron expression, or an interval (clause 13.12)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from recovery.errors import InvalidEnvelope
+from recovery.model.cron import Cron, Elapsed
+from recovery.model.fields import span
+from recovery.model.messages import Duration
+from recovery.model.options import EXPIRES_IN_MAX
+
+EVERY: Final = span(5.0, EXPIRES_IN_MAX)
+PREFIX: Final = "@every "
+"""An interval is stored in place of a cron expression, as `@every 90s`."""
+
+
+class Interval:
+    """The multiples of a number of seconds since the epoch. It has the methods of `Cron`."""
+
+    zone = "UTC"
+    time_format = "%H:%M:%S"
+
+    def __init__(self, every: object) -> None:
+        """Raises InvalidEnvelope."""
+        seconds = EVERY.check(every, "every")
+        if not seconds.is_integer():
+            raise InvalidEnvelope("every must be a whole number of seconds.", field="every")
+        self.seconds = int(seconds)
+        self.expression = f"{PREFIX}{self.seconds}s"
+
+    def describe(self) -> str:
+        """Return the interval in English."""
+        return f"Every {self.seconds:,} seconds"
+
+    def warnings(self) -> Iterator[str]:
+        """Yield nothing: an interval does what it says."""
+        return iter(())
+
+    def next_after(self, moment: float) -> float:
+        """Return the first time after a moment."""
+        return float((moment // self.seconds + 1) * self.seconds)
+
+    def elapsed(self, first: float, now: float) -> Elapsed:
+        """Sum up the times from `first`, which is one of them, until now."""
+        latest = self.next_after(now) - self.seconds
+        return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
+
+
+Times = Cron | Interval
+
+
+def is_interval(expression: str) -> bool:
+    """Whether the stored expression of a schedule is an interval."""
+    return expression.startswith(PREFIX)
+
+
+def stored_times(expression: str, zone: str) -> Times:
+    """Return the times of a stored schedule. Raises InvalidEnvelope."""
+    return Interval(expression.removeprefix(PREFIX)) if is_interval(expression) else Cron(expression, zone)
+
+
+def checked_times(cron: str | None, every: Duration | str | None, zone: str) -> Times:
+    """Return the times that a user has asked for. Raises InvalidEnvelope."""
+    if (cron is None) == (every is None):
+        raise InvalidEnvelope("A schedule needs either cron or every. Give one of them.", field="cron")
+    times = Interval(every) if cron is None else stored_times(cron, zone) if type(cron) is str else Cron(cron, zone)
+    if isinstance(times, Interval) and zone != Interval.zone:
+        raise InvalidEnvelope(
+            "every counts from the Unix epoch, so it has no zone. For a local time of day, use cron.", field="zone"
+        )
+    return times

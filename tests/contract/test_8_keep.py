@@ -1,0 +1,172 @@
+"""`keep` deletes a task that has gone well early, and weakens no other promise (8.22)."""
+
+import json
+import time
+
+import pytest
+from typer.testing import CliRunner
+
+from recovery import App, InvalidEnvelope, ManualClock, Message, NotFound, Queue, WorkerSlots
+from recovery.cli.app import app as command_line
+from recovery.testing import run_claimable
+from tests.plugins.service import ApiInThread
+
+DAY = 86_400
+SHORT = {"keep": "1m", "reply_to": None}
+
+
+@pytest.fixture
+def clock():
+    return ManualClock(time.time())
+
+
+@pytest.fixture
+def queue(database_url, clock):
+    with Queue.open(database_url, principal="shop", clock=clock, lease_seconds=3_600) as opened:
+        yield opened
+
+
+@pytest.fixture
+def stored_after(queue, clock):
+    """Lets time pass, purges, and returns the ids of the tasks that are left."""
+
+    def stored_after(seconds):
+        clock.advance(seconds)
+        queue.purge()
+        return {task.task_id for task in queue.tasks(limit=1_000)}
+
+    return stored_after
+
+
+def finish_all(queue, name="default"):
+    queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 1_000, [name])])
+
+
+@pytest.mark.parametrize("key", [None, "acme"])
+def test_8_22_keep_counts_from_the_end_of_a_done_task(queue, stored_after, key):
+    task_id = queue.send("default", {}, key=key, **SHORT).task_id
+    other_id = queue.send("default", {}, reply_to=None).task_id
+    assert stored_after(600) == {task_id, other_id}
+    finish_all(queue)
+    assert queue.task(task_id).keep == 60
+    assert stored_after(59) == {task_id, other_id}
+    assert stored_after(12) == {other_id}
+    with pytest.raises(NotFound, match="keep, it may have been done and deleted"):
+        queue.wait(task_id, 0)
+    assert "error" not in [finding.severity for finding in queue.doctor()]
+
+
+def test_8_22_a_task_that_has_not_gone_well_stays_with_its_retry(queue, stored_after):
+    failed = queue.send("default", {}, **SHORT).task_id
+    queue.fail(queue.claim("w"), "no", retryable=False)
+    retry = queue.retry(failed).task_id
+    finish_all(queue)
+    cancelled = queue.send("default", {}, **SHORT).task_id
+    queue.cancel(cancelled, why="replaced by task " + retry)
+    expired = queue.send("default", {}, deadline=1.0, **SHORT).task_id
+    assert stored_after(29 * DAY) == {failed, retry, cancelled, expired}
+    assert stored_after(2 * DAY) == set()
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+def test_8_22_a_task_that_a_debounce_has_replaced_is_deleted(queue, stored_after, at_once):
+    messages = [Message("default", {}, key="a", if_open="debounce", delay=3_600, **SHORT)] * 3
+    acks = queue.send_all(messages) if at_once else list(map(queue.send, messages))
+    assert stored_after(70) == {acks[-1].task_id}
+
+
+def test_8_22_an_idempotency_key_lasts_three_days_and_keep_is_no_content(queue, stored_after):
+    task_id = queue.send("default", {}, message_id="order-7", **SHORT).task_id
+    finish_all(queue)
+    assert stored_after(3 * DAY - 60) == {task_id}
+    assert queue.send("default", {}, message_id="order-7", reply_to=None).duplicate
+    assert stored_after(80) == set()
+
+
+def test_8_22_a_task_stays_until_its_reply_is_delivered(queue, stored_after):
+    task_id = queue.send("default", {}, keep=60).task_id
+    finish_all(queue)
+    assert stored_after(700) == {task_id}
+    assert any("reply_to=None" in finding.command for finding in queue.doctor())
+    queue.settle(queue.claim_reply("d"), delivered=True)
+    assert stored_after(90) == set()
+
+
+@pytest.mark.parametrize("child_ends", ["done", "failed"])
+def test_8_22_a_task_stays_while_its_request_is_open_or_has_failed(queue, stored_after, child_ends):
+    root = queue.send("default", {}, **SHORT).task_id
+    queue.finish(queue.claim("w"), None, then=[Message("mail", {}, **SHORT), Message("index", {}, **SHORT)])
+    finish_all(queue, "index")
+    assert len(stored_after(100)) == 3
+    claim = queue.claim("w", ["mail"])
+    if child_ends == "done":
+        queue.finish(claim, None)
+    else:
+        queue.fail(claim, "no", retryable=False)
+    assert root in stored_after(50)
+    assert len(stored_after(100)) == (0 if child_ends == "done" else 3)
+
+
+@pytest.mark.parametrize(("root_keep", "call_keep", "left"), [(60, 60, 0), (None, 60, 2), (60, None, 3)])
+def test_8_22_a_workflow_goes_from_its_leaves_and_a_question_with_its_caller(
+    queue, stored_after, root_keep, call_keep, left
+):
+    app = App(defaults={"reply_to": None})
+
+    @app.task(keep=call_keep)
+    def charge():
+        return 5
+
+    @app.task(steps=True, keep=root_keep)
+    def checkout(task):
+        return [task.call(charge.message()), task.ask("boss", "Ship?")]
+
+    task_id = queue.send(checkout.message()).task_id
+    run_claimable(queue, app)
+    queue.answer(queue.questions()[0].task_id, "yes", by="boss")
+    run_claimable(queue, app)
+    assert len(stored_after(100)) == left
+    if left:
+        assert "done" in str(queue.explain(task_id))
+
+
+def test_8_22_the_ids_of_schedules_commands_and_clients_count_as_generated(
+    queue, clock, stored_after, database_url, monkeypatch
+):
+    queue.add_schedule("poll", Message("default", {}, **SHORT), every=5)
+    clock.advance(5)
+    queue.fire_schedules()
+    runner = CliRunner(env={"RECOVERY_URL": database_url})
+    send = ["send", "--as", "ann", "--keep", "1m", "--no-reply"]
+    assert runner.invoke(command_line, [*send, "Hello"]).exit_code == 0
+    assert runner.invoke(command_line, [*send, "-"], input=json.dumps({"payload": {}})).exit_code == 0
+    monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("bob", sends_to=["default"]))
+    with ApiInThread(database_url) as api, Queue.open(api.url) as remote:
+        remote.send("default", {}, **SHORT)
+        own_id = remote.send("default", {}, message_id="order-7", **SHORT).task_id
+    clock.advance(60)
+    finish_all(queue)
+    assert len(queue.tasks(state="done")) == 5
+    assert stored_after(100) == {own_id}
+    assert "keep has deleted in 'default'" in runner.invoke(command_line, ["status"]).output
+
+
+@pytest.mark.parametrize("keep", [59, "31d", "soon", "1h30", True])
+def test_8_22_keep_is_from_a_minute_up_to_the_retention(queue, keep):
+    with pytest.raises(InvalidEnvelope, match="keep"):
+        queue.send("default", {}, keep=keep)
+
+
+@pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(200, 18, []), (200, 20, []), (0, 45, ["falling_behind"])])
+def test_8_22_deleted_tasks_cause_no_false_warning_and_hide_no_backlog(
+    queue, clock, stored_after, backlog, arrivals, kinds
+):
+    message = Message("default", {}, **SHORT)
+    queue.send_all([message] * backlog)
+    for tick in range(24):
+        queue.send_all([message] * arrivals)
+        queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 20)])
+        stored_after(30)
+        if tick >= 20:
+            queue.note_worker("w", slots=[WorkerSlots(("default",), 2)])
+            assert [concern.kind for concern in queue.overview().attention] == kinds

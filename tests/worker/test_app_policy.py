@@ -1,0 +1,211 @@
+"""An App holds the policy for its functions: defaults, hooks, carried values and intervals (4.34 to 4.37, 13.12)."""
+
+import json
+import logging
+from contextvars import ContextVar
+
+import pytest
+from typer.testing import CliRunner
+
+from recovery import App, Finish, InvalidEnvelope, ManualClock, Message, Misconfigured, Queue, TaskLogFilter
+from recovery.cli.app import app as command_line
+from recovery.handlers import Retry
+from recovery.testing import run_claimable
+from recovery.worker import Worker
+from tests.plugins.service import ApiInThread
+
+request_id = ContextVar("request_id")
+MIDNIGHT = 1_800_057_600
+
+
+@pytest.fixture
+def clock():
+    return ManualClock(MIDNIGHT + 1)
+
+
+@pytest.fixture
+def queue(database_url, clock):
+    with Queue.open(database_url, principal="shop", clock=clock) as opened:
+        yield opened
+
+
+@pytest.fixture
+def in_request():
+    token = request_id.set("r-7")
+    yield
+    request_id.reset(token)
+
+
+def test_4_34_a_functions_own_option_wins_even_if_it_is_the_usual_value():
+    app = App(defaults={"keep": "1h", "reply_to": None, "max_attempts": 7, "queue": "jobs", "overlap": True})
+    plain = app.task(name="plain")(lambda: None)
+    own = app.task(lambda: None, name="own", keep=None, max_attempts=3, aliases=["former"])
+    assert plain.message() == Message("jobs", plain.message().payload, keep=3_600, reply_to=None, max_attempts=7)
+    assert own.message() == Message("jobs", own.message().payload, reply_to=None, max_attempts=3)
+    assert list(app.tasks) == ["plain", "own"]
+    assert app.tasks["former"] is own
+    assert app.tasks.get("missing") is None
+
+
+def test_4_34_a_default_approval_holds_for_functions_and_handlers(queue):
+    app = App(defaults={"approval": "boss", "slots": 2})
+    app.queue("default", pause_after=0)
+    queue.send(app.task(name="export")(lambda: None).message())
+    app.handler("mail")(lambda payload: None)
+    queue.send("mail", {})
+    run_claimable(queue, app)
+    assert len(queue.questions("boss")) == 2
+
+
+@pytest.mark.parametrize("defaults", [{"name": "f"}, {"retries": 3}, {"keep": 5}, {"slots": 0}, "keep"])
+def test_4_34_wrong_defaults_are_refused_at_once(defaults):
+    with pytest.raises(Misconfigured):
+        App(defaults=defaults)
+
+
+def test_4_28_a_hook_for_one_function_and_a_retry_with_its_backoff(queue, clock):
+    app = App()
+    failures = []
+
+    @app.task(backoff=120, aliases=["former"])
+    def export():
+        raise Retry
+
+    @app.task
+    def mail():
+        raise KeyError
+
+    @export.on_failure
+    async def tell_the_user(_error, claim):
+        failures.append((claim.function, claim.received_at))
+
+    task_id = queue.send("default", {"recovery:function": "former"}).task_id
+    queue.send(mail.message())
+    clock.advance(5)
+    run_claimable(queue, app)
+    assert failures == [("former", MIDNIGHT + 1)]
+    assert queue.task(task_id).available_at == clock.now + 120
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_4_35_carried_values_are_set_in_the_attempt_its_hooks_and_what_it_sends(queue, database_url, caplog, is_async):
+    app = App(url=database_url, principal="shop", clock=queue.settings.clock, carry=[request_id])
+    seen = []
+
+    def look(kind):
+        seen.append((kind, request_id.get(None)))
+        logging.getLogger("shop").warning(kind)
+        if kind == "first":
+            note.send("sent")
+            app.get_queue().send("default", {"recovery:function": "note", "kind": "plain"})
+            return Finish(None, [Message("default", {"recovery:function": "note", "kind": "then"})])
+        if kind == "then":
+            raise KeyError
+        return None
+
+    async def look_async(kind):
+        return look(kind)
+
+    note = app.task(name="note", max_attempts=1)(look_async if is_async else look)
+    app.on_failure(lambda _error, _claim: seen.append(("hook", request_id.get(None))))
+    caplog.handler.addFilter(TaskLogFilter())
+    token = request_id.set("r-7")
+    task_id = note.using(message_id="one").send("first").task_id
+    request_id.reset(token)
+    assert note.using(message_id="one").send("first").duplicate
+    note.send("other")
+    run_claimable(queue, app)
+    assert dict(seen) == dict.fromkeys(["first", "sent", "plain", "then", "hook"], "r-7") | {"other": None}
+    assert next(record for record in caplog.records if record.message == "first").request_id == "r-7"
+    assert queue.task(queue.retry(queue.tasks(state="failed")[0].task_id).task_id).carried == {"request_id": "r-7"}
+    shown = CliRunner(env={"RECOVERY_URL": database_url}).invoke(command_line, ["show", task_id]).output
+    assert "carried   request_id=r-7" in shown
+
+
+@pytest.mark.usefixtures("in_request")
+def test_4_35_values_pass_through_the_service(database_url, monkeypatch):
+    app = App(carry=[request_id])
+    echo = app.task(name="echo")(lambda: request_id.get())
+    message = echo.message()
+    request_id.set("another")
+    with Queue.open(database_url) as queue, ApiInThread(database_url) as api:
+        monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("bob", sends_to=["default"], works_on=["default"]))
+        with Queue.open(api.url) as remote:
+            task_id = remote.send(message).task_id
+            Worker(remote, app).run(drain=True)
+        assert queue.task(task_id).result == "r-7"
+
+
+@pytest.mark.usefixtures("in_request")
+def test_4_35_carried_values_are_limited(queue):
+    echo = App(carry=[request_id]).task(name="echo")(lambda: None)
+    request_id.set("x" * 5_000)
+    with pytest.raises(InvalidEnvelope, match="4096 bytes"):
+        queue.send(echo.message())
+    with pytest.raises(Misconfigured, match="carry must be a list"):
+        App(carry=["request_id"])
+
+
+def test_4_36_with_warn_a_json_value_that_does_not_fit_is_passed_on(queue, caplog):
+    app = App(check_arguments="warn")
+
+    @app.task
+    def resize(width: int):
+        return repr(width)
+
+    @app.task(check_arguments="raise")
+    def crop(width: int): ...
+
+    acks = queue.send_all([resize.message(width) for width in (1.5, "7", None, 3)])
+    run_claimable(queue, app)
+    assert [queue.task(ack.task_id).result for ack in acks] == ["1.5", "'7'", "None", "3"]
+    assert caplog.text.count("does not fit its annotation") == 1
+    for function, width in ((resize, object()), (crop, 1.5)):
+        with pytest.raises(InvalidEnvelope):
+            function.message(width)
+
+
+def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):
+    app = App(defaults={"keep": "1h"})
+    app.task(name="clean_up", every="90s")(lambda: None)
+    for _ in range(20):
+        run_claimable(queue, app)
+        clock.advance(10)
+    tasks = queue.tasks(newest=False)
+    assert [task.message_id.partition("T")[2] for task in tasks] == ["00:01:30Z", "00:03:00Z"]
+    assert {task.keep for task in tasks} == {3_600}
+    (schedule,) = queue.schedules()
+    assert schedule.every == 90
+    assert schedule.next_at == MIDNIGHT + 270
+
+
+@pytest.mark.parametrize(("missed", "sent"), [("once", 1), ("skip", 0)])
+def test_13_12_missed_and_overlap_mean_what_they_do_for_cron(queue, clock, missed, sent):
+    queue.add_schedule("poll", message=Message("default", {}), every="5m", missed=missed)
+    clock.advance(1_000)
+    assert len(queue.fire_schedules()) == sent
+    clock.advance(200)
+    assert len(queue.fire_schedules()) == 1 - sent
+    assert queue.schedules()[0].skipped == 3
+
+
+def test_13_12_a_schedule_can_change_between_an_interval_and_cron(queue, clock, database_url):
+    runner = CliRunner(env={"RECOVERY_URL": database_url})
+    add = ["schedule", "add", "poll", "--as", "shop", "--replace", "--json"]
+    added = json.loads(runner.invoke(command_line, [*add, "--every", "5s", "--keep", "1m", "--no-reply"]).stdout)
+    assert added["options"] == {"keep": 60}
+    assert "Every 5 seconds" in runner.invoke(command_line, ["schedule", "list"]).stdout
+    assert queue.add_schedule("poll", "@daily", Message("default", {}), replace=True).every is None
+    queue.add_schedule("poll", Message("default", {}), every=10, replace=True)
+    queue.pause_schedule("poll")
+    clock.advance(100)
+    queue.unpause_schedule("poll")
+    assert queue.schedules()[0].next_at == MIDNIGHT + 110
+
+
+@pytest.mark.parametrize(
+    "options", [{"every": 4}, {"every": 7.5}, {"every": 5, "cron": "@daily"}, {"every": "1d", "zone": "Asia/Tokyo"}]
+)
+def test_13_12_a_wrong_interval_is_refused(options):
+    with pytest.raises(Misconfigured, match="every"):
+        App().task(name="poll", **options)(lambda: None)
