@@ -78,6 +78,11 @@ class Extras:
         if self._overlaps <= OVERLAPS_MAX:
             connection.invalidate()
 
+    def note_failure(self) -> None:
+        """A failed transaction has returned its connections to the pool, so close those too once it is quiet."""
+        self._overlaps = OVERLAPS_MAX + 1
+        self._overlap_at = time.monotonic()
+
     def close_unused(self, engine: sa.Engine) -> None:
         """Close the connections in the pool, if transactions have stopped overlapping."""
         if self._overlaps and time.monotonic() > self._overlap_at + OVERLAP_SECONDS:

@@ -9,6 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from recovery import InboxRepository
+from recovery.storage.backends.postgresql import notices
 from tests.plugins.databases import only_postgresql
 
 pytestmark = only_postgresql
@@ -116,6 +117,23 @@ def test_9_12_an_engine_that_prepares_every_statement(queue, database_url, count
 
     in_session(database_url, driver, scenario, prepare_threshold=0)
     assert count_notices() == 1
+
+
+@each_driver
+def test_9_12_a_notice_that_times_out_on_its_lock_keeps_the_connection(queue, database_url, monkeypatch, driver):
+    timing_out = f"{notices.CHANNEL}; DO $$ BEGIN RAISE lock_not_available; END $$; NOTIFY {notices.CHANNEL}"
+    monkeypatch.setattr(notices, "CHANNEL", timing_out)
+
+    def scenario(session):
+        process_ids = set()
+        for ending in (session.commit, session.rollback):
+            process_ids.add(session.scalar(sa.text("SELECT pg_backend_pid()")))
+            queue.on(session).send("mail", {})
+            ending()
+        assert len(process_ids) == 1
+
+    in_session(database_url, driver, scenario)
+    assert len(queue.tasks()) == 1
 
 
 def test_9_12_a_time_limit_at_the_end_of_a_notice_leaves_no_connection_in_autocommit(queue, monkeypatch):
