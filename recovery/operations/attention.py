@@ -37,6 +37,7 @@ from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepositor
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
 from recovery.repositories.entries import RESOLVE, RETRY, TASK, Kind
+from recovery.repositories.keys import blocked_tasks
 from recovery.repositories.schedules import ScheduleTimeRow
 from recovery.repositories.tasks.lists import function_name, has_state
 from recovery.repositories.tasks.put_off import is_put_off, of_last_attempt
@@ -237,10 +238,20 @@ class _Survey(Repository):
         error = groups[0].error if groups else rows.error
         seconds = self._trial_at(is_member, is_held) - self.now
         trial = f"in {ago(seconds)}" if seconds >= 1 else "due"
+        behind = self._blocked_behind(was_given_back)
         held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
+        held += f", and {behind} more wait for their keys" if behind else ""
         share = f". {'About ' * groups[0].is_estimate}{groups[0].count} of them" if groups[1:] else ""
         sentence = f"{held}, next trial {trial}{share}: {short_error(error)}"
-        return Concern(Declined.PAUSED.value, rows.total, sentence, suggested("unpause", queue), queue, rows.task_ids)
+        count = rows.total + behind
+        return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
+
+    def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
+        """Count the tasks that wait for the keys of those that meet a condition."""
+        tasks = self.tables.tasks
+        line = blocked_tasks(tasks.alias("line"), tasks.c.queue, tasks.c.key).order_by(None)
+        size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(tasks).scalar_subquery()
+        return int(self.execute(sa.select(sa.func.sum(size)).where(is_holder, tasks.c.key.is_not(None))).scalar() or 0)
 
     def _trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
         """The next trial is the first task to return of those that were put off since the last retry has run."""

@@ -39,6 +39,8 @@ class Backlog(NamedTuple):
     size: int
     oldest_at: float
     key: str | None = None
+    is_busy: bool = True
+    """False for a key whose task is neither running nor claimable."""
 
 
 class Backlogs(Repository):
@@ -53,6 +55,8 @@ class Backlogs(Repository):
         """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
         queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
+        # In an outage, all keys wait for their retries, and none of them is to blame.
+        keys = [key for key in keys if key.is_busy or 2 * key.size > status.blocked - status.event_waits]
         backlogs = [queue_backlog, *keys]
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
             backlogs = [*keys, queue_backlog]
@@ -77,6 +81,7 @@ class Backlogs(Repository):
             size.label("size"),
             oldest_at.label("oldest_at"),
             tasks.c.key,
+            is_counted.label("is_busy"),
             sa.func.sum(size).filter(is_counted).over().label("total_size"),
             sa.func.min(oldest_at).filter(is_counted).over().label("total_oldest_at"),
             sa.func.row_number().over(order_by=(size.desc(), tasks.c.key)).label("rank"),
@@ -88,7 +93,7 @@ class Backlogs(Repository):
         total = claimable
         if rows and rows[0].total_size:
             total = Backlog(claimable.size + int(rows[0].total_size), min(claimable.oldest_at, rows[0].total_oldest_at))
-        return [total, *(Backlog(row.size, row.oldest_at, row.key) for row in rows)]
+        return [total, *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy)) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
@@ -98,13 +103,13 @@ class Backlogs(Repository):
         rates = [] if limit is None or limit.rate is None else [1 / Pace.of(limit.rate).interval_seconds]
         if history is not None:
             # The running tasks may end at once, and workers may just have been added.
-            running = status.running if backlog.key is None else min(1, status.running)
-            rates.append(max(history.start_rate(max(MINUTE, waited / 2), running), history.start_rate(MINUTE)))
+            running = status.running if backlog.key is None else min(status.running, int(any(history.started)))
+            rates.append(max(history.serving_rate(max(MINUTE, waited / 2), running), history.start_rate(MINUTE)))
         waiting = f"{backlog.size} waiting in {status.queue!r}"
         if backlog.key is not None:
             waiting += f" for the key {backlog.key!r}"
         rate = min(filter(None, rates), default=0)
-        if rate and (count := self._expiring(status.queue, backlog, rate)):
+        if rate and (count := self._expiring(status, backlog, rate)):
             sentence = f"About {count} of the {waiting} will expire at {_per_minute(rate)} a minute"
             return kinds.WILL_EXPIRE, count, sentence, backlog.size / max(1, backlog.size - count)
         if history is None or backlog.size < BEHIND_TASKS_MIN or waited < BEHIND_SECONDS:
@@ -189,17 +194,20 @@ class Backlogs(Repository):
         """Add the tasks of a sample that meet a condition. Return how many steps ago they have started."""
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
-        rows = sample.restrict(sa.select(arrival_age, start_age).where(condition)).subquery().c
-        counts = sa.select(sa.func.sum(rows.weight), rows.arrival_age, rows.start_age)
-        groups: Any = self.execute(counts.group_by(rows.arrival_age, rows.start_age)).all()
-        for count, *ages in groups:
-            history.add(count, *ages)
+        was_dropped = self.tables.tasks.c.claimed_at.is_(None).label("was_dropped")
+        rows = sample.restrict(sa.select(arrival_age, start_age, was_dropped).where(condition)).subquery().c
+        kinds_of_wait = (rows.arrival_age, rows.start_age, rows.was_dropped)
+        counts = sa.select(sa.func.sum(rows.weight).label("total"), *kinds_of_wait)
+        groups: Any = self.execute(counts.group_by(*kinds_of_wait)).all()
+        for group in groups:
+            history.add(group.total, group.arrival_age, group.start_age, was_dropped=group.was_dropped)
             history.is_estimate |= sample.is_estimate
         return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
-    def _expiring(self, queue: str, backlog: Backlog, rate: float) -> int:
+    def _expiring(self, status: QueueStatus, backlog: Backlog, rate: float) -> int:
         """Estimate how many tasks of a backlog will expire if so many start each second, in order."""
         tasks = self.tables.tasks
+        queue = status.queue
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in self._waiting(queue, backlog.key)]
         is_at_risk = tasks.c.deadline + 0 < self.now + backlog.size / rate
         if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
@@ -208,7 +216,12 @@ class Backlogs(Repository):
         columns = (line, tasks.c.priority, tasks.c.available_at, tasks.c.number, tasks.c.deadline)
         rows = sa.union_all(*(sa.select(*columns).where(part) for part in in_time)).subquery().c
         order = (rows.priority.desc(), rows.available_at, rows.number) if backlog.key is None else (rows.number,)
-        place = sa.func.row_number().over(partition_by=rows.line, order_by=order)
+        place: Any = sa.func.row_number().over(partition_by=rows.line, order_by=order)
+        if backlog.key is None:
+            # The keys share the slots. A blocked task waits for all before it, but at most one turn of each key.
+            overall = sa.func.row_number().over(order_by=order)
+            after_turns = (place + 1) * max(1, status.waiting + status.running)
+            place = sa.case((rows.line.is_(None), place), (overall < after_turns, overall), else_=after_turns)
         excess = sa.select((place - 1 - rate * (rows.deadline - self.now)).label("excess")).subquery().c.excess
         # A task that expires needs no start, so not every task that is too far back expires.
         row: Any = self.execute(sa.select(sa.func.count(), sa.func.max(excess)).where(excess > 0)).one()

@@ -37,15 +37,17 @@ class History:
         self.steps = min(max(DAY_STEPS, math.ceil(WAITS_COVERED * oldest_wait_seconds / STEP_SECONDS)), STEPS_MAX)
         self.arrived = [0.0] * self.steps
         self.started = [0.0] * self.steps
+        self.dropped = [0.0] * self.steps
+        """The tasks that expired or were cancelled while they waited."""
         self.is_estimate = False
         self.reliable_steps = self.steps
         """How many of the last steps may be judged."""
 
-    def add(self, count: float, arrival_age: int, start_age: int | None) -> None:
-        """Record tasks that arrived and started so many steps ago. `start_age` is None if they still wait."""
+    def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
+        """Record tasks that arrived and left so many steps ago. `start_age` is None if they still wait."""
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
-            self.started[self._position(start_age)] += count
+            (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
     def fill_in_deleted(self, stored_seconds: float, oldest_wait_seconds: float) -> None:
         """Make up for the starts that `keep` has deleted, by assuming the highest rate that the stored ones allow.
@@ -68,9 +70,16 @@ class History:
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
+    def serving_rate(self, seconds: float, extra_starts: int) -> float:
+        """Return the `start_rate` since the first start in that time, because workers may have been away before."""
+        steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
+        first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)
+        return self.start_rate(max(MINUTE_STEPS, first_age + 1) * STEP_SECONDS, extra_starts)
+
     def growth(self) -> Growth | None:
         """Look for growth in ever longer periods, back to the last time that the workers had caught up."""
-        sizes = list(accumulate(arrived - started for arrived, started in zip(self.arrived, self.started, strict=True)))
+        flows = zip(self.arrived, self.started, self.dropped, strict=True)
+        sizes = list(accumulate(arrived - started - dropped for arrived, started, dropped in flows))
         reliable = range(self.steps - self.reliable_steps, self.steps)
         earliest = next((step for step in reversed(reliable) if sizes[step] < self.started[step] + 0.5), reliable[0])
         length = 2 * MINUTE_STEPS

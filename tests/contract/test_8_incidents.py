@@ -417,6 +417,59 @@ def test_8_14_a_slow_queue_beside_a_busy_one(queue, clock, monkeypatch, backlog,
                 assert start_rate == pytest.approx(4, abs=1)
 
 
+def test_8_19_tasks_that_fail_together_and_their_workflows_keep_their_causes(database_url):
+    app = App()
+
+    @app.task(max_attempts=1)
+    def charge(order):
+        if order % 4:
+            raise Failed(f"order {order} was refused")
+        raise Failed(f"order {order} is fraud")
+
+    @app.task(steps=True)
+    def checkout(task, order):
+        task.call(charge.message(order))
+
+    with Queue.open(database_url, principal="shop") as queue:
+        queue.send_all([function.message(order) for function in (charge, checkout) for order in range(12)])
+        Worker(queue, app, slots=8, pause_after=0).run(drain=True)
+        assert sorted(group.count for group in concerns(queue)["failed"].groups) == [3, 3, 9, 9]
+
+
+@pytest.mark.parametrize("key_count", [1_000, 80, 6])
+def test_8_14_keys_share_the_slots_when_a_batch_expires(queue, clock, key_count):
+    queue.send_all([Message("default", {}, key=f"k{order % key_count}", expires_in=1_800) for order in range(240)])
+    for _ in range(10):
+        finish(queue, clock, 5, 60)
+    assert concerns(queue)["will_expire"].count == pytest.approx(90, rel=0.2)
+
+
+def test_8_14_expired_tasks_are_no_starts(queue, clock):
+    for _ in range(24):
+        send(queue, 12, expires_in=600)
+        finish(queue, clock, 4, 60)
+    assert concerns(queue)["will_expire"].count == pytest.approx(70, rel=0.2)
+
+
+def test_8_14_the_time_without_workers_does_not_count_for_their_rate(queue, clock):
+    send(queue, 100, expires_in=86_400)
+    clock.advance(8 * 3_600)
+    finish(queue, clock, 4, 300)
+    assert not concerns(queue)
+
+
+def test_8_14_a_pause_counts_the_tasks_behind_its_keys_and_blames_no_key(queue, clock):
+    paused = {"reason": "paused", "began": False, "delay": 60, "declined": Declined.PAUSED}
+    for _ in range(8):
+        clock.advance(60)
+        for tenant in "abc":
+            send(queue, 5, key=tenant)
+        updates = [Update(claim, Action.RELEASE, **paused) for claim in queue.claim_batch("w", 3)]
+        queue.runtime.exchange(Exchange("w", updates))
+    (concern,) = concerns(queue).values()
+    assert concern.sentence.startswith("3 of invoice() held by a pause, and 117 more wait for their keys")
+
+
 def test_8_14_a_backlog_that_grows_every_night(queue, clock):
     for _ in range(5):
         send(queue, 30, expires_in=30 * 86_400)

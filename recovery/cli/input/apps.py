@@ -250,6 +250,8 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
         app = load_app(name)
         served = ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print)
         place = served.find_place(app)
+    if schema := os.environ.get(SCHEMA_VARIABLE, "").strip():  # The import may have set it, and in another process.
+        place = place._replace(settings=place.settings | {"schema": schema})
     own_url = served.sending_url or place.url
     if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
         warn_once(f"The App sends its tasks to {shown(own_url)}, but this command uses {shown(place.url)}.")

@@ -173,10 +173,23 @@ def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
     # Each step of a workflow counts its attempts from 1, so an earlier step's cause can have the same number.
     attempts = tables.journal.alias("attempts")
     is_failure = (attempts.c.subject == TASK, attempts.c.kind.in_([Kind.FAILED.value, Kind.LEASE_EXPIRED.value]))
-    failures = sa.select(sa.func.max(attempts.c.ended_at)).where(attempts.c.number == journal.c.number, *is_failure)
-    is_current = journal.c.ended_at >= sa.func.coalesce(tasks.c.ended_at, failures.scalar_subquery())
+    failures = sa.select(sa.func.max(attempts.c.claimed_at)).where(attempts.c.number == journal.c.number, *is_failure)
+    last_failure_began_at = sa.case((tasks.c.ended_at.is_(None), failures.scalar_subquery()), else_=tasks.c.claimed_at)
+    is_current = journal.c.ended_at >= last_failure_began_at
     cause = first_by(sa.select(journal.c.reason).where(*is_last, is_current), journal.c.fence.desc()).scalar_subquery()
     return sa.case((in_state(tasks, states.PENDING, states.FAILED), cause))
+
+
+def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[Any]:
+    """Select the named cause of the first call in a task's step that has failed."""
+    steps = tables.steps
+    inbox = tables.inbox
+    tasks = tables.tasks
+    calls = sa.select(named_cause(tables)).join_from(steps, inbox, inbox.c.task_id == steps.c.called)
+    calls = calls.join(tasks, tasks.c.number == inbox.c.number)
+    return first_by(
+        calls.where(steps.c.number == number, steps.c.step == step, tasks.c.state != states.DONE), steps.c.item
+    )
 
 
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:

@@ -87,6 +87,7 @@ class Sessions:
     """Gives each attempt a live session of its own, and commits or closes it. Any thread may use this."""
 
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
+        _ping_at_checkout()
         """`ending_of` checks and encodes the result of an attempt."""
         self._queue, self._ending_of = queue, ending_of
         self._checked_engines: WeakSet[sa.Engine] = WeakSet()
@@ -160,7 +161,6 @@ class Sessions:
         try:
             bind = session.get_bind()
             if not backend_of(bind).has_one_writer:  # A file has no server that could have restarted.
-                _ping_at_checkout()
                 attempt.session_engine = bind.engine
             if bind.engine not in self._checked_engines:
                 self._check(bind)
