@@ -1,10 +1,12 @@
-"""Wait until files are on the disk. This uses only the standard library, because the supervisor loads it by itself."""
+"""Sync and delete files. This uses only the standard library, because the supervisor loads it by itself."""
 
 from __future__ import annotations
 
 import ctypes
 import fcntl
 import os
+import shutil
+import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -40,3 +42,14 @@ def sync_file_systems(*folders: Path) -> None:
                 sync(folder)
         finally:
             os.close(descriptor)
+
+
+def remove_folder(folder: Path) -> None:
+    """Delete a folder as far as possible, even if a tool has made parts of it read-only."""
+    shutil.rmtree(folder, ignore_errors=True)
+    for parent, names, _ in os.walk(folder):
+        for child in (Path(parent, name) for name in names):
+            with suppress(OSError):
+                if not child.is_symlink():
+                    child.chmod(stat.S_IRWXU)
+    shutil.rmtree(folder, ignore_errors=True)

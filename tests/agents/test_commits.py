@@ -86,6 +86,22 @@ def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
     task = shop.task(f"mkdir -p {package}/lib; touch {package}/cart.py {file}", check=f"test -e {file}")
     assert "the check has failed" in task.last_error
     assert Path(shop.read("place"), file).exists()
+    shop.work("", check="true")
+    assert f'"not_in_the_checked_commit": ["{file}"]' in shop.read("prompt")
+
+
+@pytest.mark.slow
+def test_15_18_copied_dependencies_are_not_newer_than_the_sources(shop):
+    script = "mkdir node_modules; touch -t 202001010000 node_modules"
+    assert shop.task(script, check="test README -nt node_modules").state == "done"
+
+
+@pytest.mark.slow
+def test_15_18_a_shallow_repository_can_be_checked(shop):
+    git(shop.folder, "commit", "-q", "--allow-empty", "-m", "Second")
+    git(shop.home, "clone", "-q", "--depth=1", f"file://{shop.folder}", "shallow")
+    shop.folder = shop.home / "shallow"
+    assert shop.task("touch cart", check="git log && git diff --check origin/HEAD...HEAD").state == "done"
 
 
 @pytest.mark.slow
@@ -107,7 +123,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
         test ! -e lib/other
         {WITH_SUBMODULE}
         echo changed | tee web/node_modules/a web/node_modules/ui/index.js library/README README
-        git -C library commit -qam Litter && git commit -qam Litter && git tag litter && git config core.litter yes"""
+        git -C library commit -qam Litter && git commit -qam Litter"""
     result = shop.task(script, check=check, check_copy=["*.env"]).result
     assert result["changed_files"] == ["web/ui/index.js"]
     assert result["uncommitted"] == ["lib/other", "test.env"]
@@ -115,7 +131,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
     assert (kept / "web/node_modules/a").read_text() == "kept\n"
     assert git(kept, "status", "--porcelain") == ""
     assert "Litter" not in git(shop.folder, "log", "--all")
-    assert "litter" not in git(shop.folder, "config", "--local", "--get-regexp", "core")
+    assert len(git(shop.folder, "worktree", "list").splitlines()) == 2
     assert not list(shop.home.glob("data/recovery/runs/*/checkout-*"))
 
 
@@ -133,12 +149,15 @@ def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, ca
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("prefix", "warns"), [("", True), ("cd ~; env ", True), ("PYTHONPATH=src ", False)])
-def test_15_22_a_python_that_imports_the_project_from_elsewhere_gets_a_warning(shop, monkeypatch, prefix, warns):
-    (shop.folder / "src/cart").mkdir(parents=True)
-    (shop.folder / "src/cart/__init__.py").touch()
+@pytest.mark.parametrize("module", ["cart/__init__.py", "cart.py"])
+@pytest.mark.parametrize(
+    ("prefix", "warns"), [("", True), ("cd ~; env ", True), ("PYTHONPATH=packages/cart/code ", False)]
+)
+def test_15_22_importing_the_project_from_elsewhere_gets_a_warning(shop, monkeypatch, prefix, warns, module):
+    (shop.folder / "packages/cart/code" / module).parent.mkdir(parents=True)
+    (shop.folder / "packages/cart/code" / module).touch()
     shop.commit(shop.folder)
-    monkeypatch.setenv("PYTHONPATH", str(shop.folder / "src"))
+    monkeypatch.setenv("PYTHONPATH", str(shop.folder / "packages/cart/code"))
     task = shop.task("", check=f"{prefix}{sys.executable} -c 'import cart'")
     assert task.state == "done"
     assert (f"imported cart from {shop.folder}" in shop.queue.logs(task.task_id).output) == warns
@@ -242,6 +261,7 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
         ("git clone -q ~/library node_modules/tool", None),
         ("git clone -q ~/library node_modules/tool; echo new > node_modules/tool/README", ["node_modules/tool"]),
         ("git clone -q ~/library .venv/tool; git -C .venv/tool commit -q --allow-empty -m New", [".venv/tool"]),
+        (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; git submodule deinit -fq .", ["library"]),
         ("touch library/new", ["library/new"]),
         ("git init -q tool; git -C tool commit -q --allow-empty -m New", ["tool"]),
     ],
@@ -273,6 +293,16 @@ def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(sh
         shop.task("")
         assert kept.exists() == (days < 7)
     assert git(shop.folder, "rev-parse", second["branch"]).strip() == second["commit"]
+
+
+@pytest.mark.slow
+def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop):
+    first = shop.task("touch cart local.env")
+    git(first.result["kept_worktree"], "add", "--force", "local.env")
+    shop.commit(first.result["kept_worktree"])
+    second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
+    shop.work("touch footer", check="test -e local.env")
+    assert shop.queue.task(second_id).result["branch"] == first.result["branch"]
 
 
 def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):

@@ -168,7 +168,7 @@ class AgentHandler:
         report, run = self._work(payload, claim, worktree.folder, self._earlier_run(claim))
         changes = worktree.commit(commit_message(claim), checkpoint_of(claim)[FIRST_COMMIT])
         if self._check is not None:
-            self._check.run_on_commit(claim, run, worktree.folder, changes)
+            self._check.run_on_commit(claim, run, worktree, changes)
         return self._result_of(report) | changes.as_result()
 
     def _result_of(self, report: Report) -> dict[str, Any]:

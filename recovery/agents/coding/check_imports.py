@@ -14,13 +14,13 @@ from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import Final
 
+from recovery.agents.coding.checkouts import Checkout
 from recovery.agents.coding.git import git_records
 from recovery.agents.programs.runs import read_stream
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
 COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
 """An installed module with such a name is probably not the project's."""
-PACKAGE_DEPTH_MAX: Final = 3
 WARNING: Final = (
     "The check has imported {name} from {file}, and not from the commit. Set PYTHONPATH in the command, as in "
     "'PYTHONPATH=src pytest', or let it install the project, as in 'uv run python -m pytest'."
@@ -28,43 +28,47 @@ WARNING: Final = (
 
 
 class ImportWatch:
-    """Watches the imports of one check. Its files are in the checkout's `.git`, where no tool looks for sources."""
+    """Watches the imports of one check."""
 
-    def __init__(self, checkout: Path) -> None:
+    def __init__(self, checkout: Checkout, repository: Path) -> None:
         self._checkout = checkout
-        self._folder = checkout / ".git" / "recovery-imports"
+        self._other_copies = (checkout.worktree, repository.resolve())
+        self._observer = checkout.home / "imports" / "sitecustomize.py"
+        self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
     def start(self) -> dict[str, str]:
-        """Return the variables with which the check must run. A project without Python modules needs none."""
-        if not (names := _module_names(self._checkout)):
+        """Return the variables with which the check must run. A project without Python files needs none."""
+        if not self._files:
             return {}
-        self._folder.mkdir()
-        shutil.copyfile(OBSERVER, self._folder / "sitecustomize.py")
-        (self._folder / "names").write_text("\n".join(names), encoding="utf-8")
-        return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._folder), os.environ.get("PYTHONPATH")]))}
+        self._observer.parent.mkdir()
+        shutil.copyfile(OBSERVER, self._observer)
+        return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
     def warning(self) -> str | None:
         """Return a warning if the check has imported one of the project's modules from the wrong place."""
-        for line in read_stream(self._folder / "imports").splitlines():
+        names = _module_names(self._files)
+        for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
             with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
                 name, file = json.loads(line)
-                if not self._is_from_commit(Path(file).resolve()):
-                    return WARNING.format(name=name, file=file.removeprefix(f"{self._checkout}/"))
+                path = Path(file).resolve()
+                if self._is_in_other_copy(path) or (name in names and not self._is_from_commit(path)):
+                    return WARNING.format(name=name, file=file.removeprefix(f"{self._checkout.folder}/"))
         return None
+
+    def _is_in_other_copy(self, file: Path) -> bool:
+        """Whether a file is one of the project's, in the worktree or in the user's own checkout."""
+        return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:
         """Whether a file is part of the checkout's sources, or was installed by the check itself."""
         if "site-packages" not in file.parts:
-            return file.is_relative_to(self._checkout)
-        return file.stat().st_ctime > (self._folder / "names").stat().st_ctime
+            return file.is_relative_to(self._checkout.folder)
+        return file.stat().st_ctime > self._observer.stat().st_ctime
 
 
-def _module_names(checkout: Path) -> list[str]:
+def _module_names(files: set[PurePath]) -> set[str]:
     """Return the project's outermost packages, and the modules at its top or in a `src` folder."""
-    files = {PurePath(name) for name in git_records(checkout, "ls-files", "-z", "*.py")}
     packages = {file.parent for file in files if file.name == "__init__.py"}
-    names = {path.name for path in packages if path.parent not in packages and len(path.parts) <= PACKAGE_DEPTH_MAX}
-    for file in files:
-        if len(file.parts) == 1 or file.parts[0] == "src":
-            names.add(PurePath(file.parts[:2][-1]).stem)
-    return sorted(name for name in names - COMMON_NAMES if name.isidentifier() and not name.startswith("__"))
+    names = {path.name for path in packages if packages.isdisjoint(path.parents) and "tests" not in path.parts}
+    names |= {file.stem for file in files if file.parent.name in ("", "src")}
+    return {name for name in names - COMMON_NAMES if not name.startswith("__")}

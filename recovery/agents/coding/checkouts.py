@@ -14,7 +14,10 @@ from typing import Final
 
 from recovery import handlers
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
+from recovery.agents.coding.places import locked
 from recovery.agents.coding.uncommitted import files_for_check
+from recovery.handlers import Failed
+from recovery.storage.disk import remove_folder
 
 PREFIX: Final = "checkout-"
 RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
@@ -24,28 +27,44 @@ RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A copy of a worktree's commit. It is a clone, so deleting its folder leaves no trace in the repository."""
+    """A second worktree at a task's commit. The repository does not list it, so deleting `home` removes all of it."""
 
     worktree: Path
-    folder: Path
+    home: Path
+    """The folder that has the checkout, and beside it git's files for it."""
     patterns: Sequence[str]
     """The values of `--check-copy`."""
 
     @classmethod
-    def create(cls, worktree: Path, commit: str, patterns: Sequence[str], parent: Path) -> Checkout:
-        """Check a commit out in a new folder below `parent`, with the worktree's submodules and dependencies."""
-        checkout = cls(worktree.resolve(), Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve(), patterns)
-        checkout._fill(Path(), commit)
-        return checkout
+    def below(cls, parent: Path, worktree: Path, patterns: Sequence[str]) -> Checkout:
+        """Return a checkout in a new, empty folder."""
+        return cls(worktree.resolve(), Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve(), patterns)
 
-    def _fill(self, repository: Path, commit: str) -> None:
-        """Check out one repository, given by its path in the worktree, with its submodules and its dependencies."""
+    @property
+    def folder(self) -> Path:
+        """The folder with the files. It has the worktree's name, from which some tools take the project's."""
+        return self.home / self.worktree.name
+
+    def create(self, repository: Path, commit: str) -> None:
+        """Check a commit out, with the worktree's submodules and dependencies."""
+        git_folder = self.home / "git"
+        with locked(repository):
+            git(self.worktree, "worktree", "add", "--quiet", "--detach", "--no-checkout", str(self.folder), commit)
+            shutil.move(git(self.folder, "rev-parse", "--absolute-git-dir"), git_folder)
+        (git_folder / "commondir").write_bytes(os.fsencode(common_folder(repository).resolve()))
+        (git_folder / "gitdir").write_bytes(os.fsencode(self.folder / ".git"))
+        (self.folder / ".git").write_bytes(b"gitdir: " + os.fsencode(git_folder))
+        git(self.folder, "reset", "--quiet", "--hard", "--no-recurse-submodules")
+        self._fill(Path())
+
+    def _fill(self, repository: Path) -> None:
+        """Add the submodules and the dependencies of one repository, given by its path in the worktree."""
         source = self.worktree / repository
         target = self.folder / repository
-        _clone(source, target, commit)
-        for name, pinned_commit in _submodules(target).items():
+        for name, commit in _submodules(target).items():
             if (source / name / ".git").exists():
-                self._fill(repository / name, pinned_commit)
+                _clone(source / name, target / name, commit)
+                self._fill(repository / name)
         for path in files_for_check(source, self.patterns, self.worktree):
             self._copy(path)
 
@@ -58,6 +77,7 @@ class Checkout:
             target.mkdir(parents=True, exist_ok=True)
             for child in source.iterdir():
                 self._copy(child)
+            shutil.copystat(source, target)  # With a new time, `make` would take old dependencies for up to date.
             return
         target.parent.mkdir(parents=True, exist_ok=True)
         if stat.S_ISLNK(status.st_mode):
@@ -66,7 +86,7 @@ class Checkout:
             may_name_worktree = status.st_size <= RELOCATED_BYTES_MAX and any(map(source.match, RELOCATED))
             if may_name_worktree and b"\0" not in (text := source.read_bytes()):
                 target.write_bytes(self._relocated(text))
-                shutil.copymode(source, target)
+                shutil.copystat(source, target)
             else:
                 shutil.copy2(source, target)
 
@@ -75,20 +95,11 @@ class Checkout:
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:
-    """Check out a commit in a clone that has the source's refs and configuration, but writes only to itself."""
-    original = common_folder(source).resolve()
-    git_folder = target / ".git"
-    git(source, "clone", "--quiet", "--shared", "--mirror", ".", str(git_folder))
-    config = ("config", "--file", str(git_folder / "config"))
-    git(source, *config, "--remove-section", "remote.origin")
-    git(source, *config, "core.bare", "false")
-    git(source, *config, "lfs.storage", str(original / "lfs"))
-    git(source, *config, "include.path", str(original / "config"))
-    (git_folder / "info").mkdir(exist_ok=True)
-    for name in ("info/attributes", "info/exclude"):
-        with suppress(FileNotFoundError):
-            shutil.copyfile(original / name, git_folder / name)
-    git(target, "checkout", "--quiet", "--force", "--detach", "--no-recurse-submodules", commit)
+    """Check a submodule out in a clone. In a second worktree, `git submodule update` would reconfigure the first."""
+    git(source, "clone", "--quiet", "--shared", "--no-checkout", "--origin=origin", ".", str(target))
+    git(target, "checkout", "--quiet", "--detach", "--no-recurse-submodules", commit)
+    with suppress(Failed):  # The URLs of its own submodules may be relative to this one.
+        git(target, "config", "remote.origin.url", git(source, "config", "remote.origin.url"))
 
 
 def _submodules(top: Path) -> dict[str, str]:
@@ -102,14 +113,3 @@ def remove_checkouts(parent: Path) -> None:
     """Delete the checkouts that interrupted checks have left in a folder."""
     for folder in parent.glob(f"{PREFIX}*"):
         remove_folder(folder)
-
-
-def remove_folder(folder: Path) -> None:
-    """Delete a folder as far as possible, even if a tool has made parts of it read-only."""
-    shutil.rmtree(folder, ignore_errors=True)
-    for parent, names, _ in os.walk(folder):
-        for child in (Path(parent, name) for name in names):
-            with suppress(OSError):
-                if not child.is_symlink():
-                    child.chmod(stat.S_IRWXU)
-    shutil.rmtree(folder, ignore_errors=True)

@@ -15,7 +15,6 @@ QUIET: Final = ("-c", "core.hooksPath=/dev/null", "-c", "commit.gpgsign=false", 
 """A repository's hooks are programs that the user has not asked us to run."""
 SYNCED: Final = ("-c", "core.fsync=committed,reference,index")
 """Keeps a power cut during a commit from leaving a branch that names an empty file. Git before 2.36 ignores this."""
-REMOTE_NAME: Final = ("-c", "clone.defaultRemoteName=origin")
 COMMIT: Final = re.compile("[0-9a-f]{40,64}")
 OTHER_REPOSITORY: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")
 """With these variables, which a git hook passes on, git would ignore the folder that it is given."""
@@ -63,7 +62,7 @@ def _run(folder: Path, arguments: tuple[str, ...]) -> bytes:
     environment = {**AUTHOR, **COMMITTER, **os.environ} if not _has_name(folder) else dict(os.environ)
     environment = {name: value for name, value in environment.items() if name not in OTHER_REPOSITORY}
     environment["LANGUAGE"] = "en"  # One of its messages is recognised.
-    command = ["git", "-C", str(folder), *QUIET, *SYNCED, *REMOTE_NAME, *arguments]
+    command = ["git", "-C", str(folder), *QUIET, *SYNCED, *arguments]
     process = subprocess.run(command, env=environment, capture_output=True, check=False)
     if process.returncode != 0:
         raise Failed(f"git {arguments[0]} has failed", process.stderr.decode(errors="replace").strip())

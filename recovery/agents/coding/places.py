@@ -20,14 +20,14 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds
-from recovery.agents.coding.uncommitted import unsaved_work
+from recovery.agents.coding.uncommitted import unpushed_submodules, unsaved_work
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
 from recovery.model.fields import as_title
 from recovery.model.labels import asked_text, label
 from recovery.model.messages import Claim
-from recovery.storage.disk import sync_file_systems, write_synced
+from recovery.storage.disk import remove_folder, sync_file_systems, write_synced
 from recovery.storage.settings import data_folder, make_data_folder
 from recovery.worker.loop import logger
 
@@ -93,12 +93,21 @@ class Worktree:
         return is_new
 
     def _return_to_branch(self) -> None:
-        """Check the branch out again in a kept worktree, unless that would drop commits which were made there since."""
-        if not self.has_branch():
-            git(self.folder, "branch", self.branch)
+        """Check the branch out again in a kept worktree. The user may have committed in either place since."""
+        checkout = ("checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules")
         is_untouched = self.head() == read_stream(self._kept)
-        if is_untouched or git_succeeds(self.folder, "merge-base", "--is-ancestor", "HEAD", self.branch):
-            git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
+        if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
+            git(self.folder, "branch", "--force", self.branch)
+        elif not is_untouched and not self._is_ancestor("HEAD", self.branch):
+            raise Failed(
+                f"The branch {self.branch} and the kept worktree {self.folder} both have new commits. Merge the branch "
+                "in that worktree, then run the task again.",
+                retryable=False,
+            )
+        git(self.folder, *checkout, self.branch)
+
+    def _is_ancestor(self, older: str, newer: str) -> bool:
+        return git_succeeds(self.folder, "merge-base", "--is-ancestor", older, newer)
 
     def _create(self, commit: str | None) -> bool:
         self.folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -146,7 +155,7 @@ class Worktree:
         if self.may_have_work():
             kept = self.folder.rename(tempfile.mkdtemp(prefix=f"{self.folder.name}.damaged-", dir=self.folder.parent))
             logger.warning("Warning: A worktree was damaged, and its task begins again. Its files are in %s", kept)
-        shutil.rmtree(self.folder, ignore_errors=True)
+        remove_folder(self.folder)
         for entry in git_folder.glob(f"worktrees/{self.folder.name}*"):  # `git worktree prune` skips a locked one.
             if read_stream(entry / "gitdir").strip("\0\n") in ("", str(self.folder.resolve() / ".git")):
                 shutil.rmtree(entry, ignore_errors=True)
@@ -182,6 +191,11 @@ class Worktree:
         options = ("-r", "-z", "--name-only", "--ignore-submodules=none")
         return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
+    def unsaved_paths(self) -> list[str]:
+        """Return the first paths of the work that no commit holds."""
+        paths = {*unsaved_work(self.folder), *unpushed_submodules(self.folder)}
+        return _listed(sorted(str(path.relative_to(self.folder)) for path in paths))
+
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
         """Remove the worktree, or keep it if it has work that no commit holds. Return what a result says about that.
 
@@ -194,13 +208,13 @@ class Worktree:
             git(self.folder, "branch", "--force", branch)
         sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
         result: dict[str, Any] = {}
-        if unsaved := sorted(str(path.relative_to(self.folder)) for path in unsaved_work(self.folder)):
+        if unsaved := self.unsaved_paths():
             write_synced(self._kept, commit)
             git(self.folder, "update-ref", "--no-deref", "HEAD", commit)  # The user may now check the branch out.
-            result = {"kept_worktree": str(self.folder), "uncommitted": _listed(unsaved)}
+            result = {"kept_worktree": str(self.folder), "uncommitted": unsaved}
         else:
             write_synced(self._unfinished, "")
-            git(self.repository, "worktree", "remove", "--force", str(self.folder))
+            _remove_worktree(self.repository, self.folder)
             self._unfinished.unlink()
         self._remove_expired()
         is_own = branch == self.branch and not keeps_branch
@@ -214,8 +228,18 @@ class Worktree:
         for marker in (data_folder() / "worktrees" / folder_key(self.repository)).glob("*.kept"):
             if time.time() - marker.stat().st_mtime > KEPT_SECONDS:
                 folder = marker.with_suffix("")
-                if git_succeeds(self.repository, "worktree", "remove", "--force", str(folder)) or not folder.exists():
-                    marker.unlink()
+                with suppress(Failed):  # Somebody may have committed there by hand.
+                    if git(folder, "rev-parse", "HEAD") != read_stream(marker) and (folder / ".git").exists():
+                        git(folder, "branch", f"recovery/kept/{folder.name}")
+                _remove_worktree(self.repository, folder)
+                marker.unlink()
+
+
+def _remove_worktree(repository: Path, folder: Path) -> None:
+    """Delete a worktree's files, which git cannot do if some are read-only, and then its entry in the repository."""
+    remove_folder(folder)
+    if not git_succeeds(repository, "worktree", "remove", "--force", str(folder)) and folder.exists():
+        logger.warning("Warning: A worktree could not be deleted. Its remaining files are in %s", folder)
 
 
 def _listed(paths: Sequence[str]) -> list[str]:

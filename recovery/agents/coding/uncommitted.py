@@ -64,33 +64,43 @@ def unsaved_work(top: Path) -> Iterator[Path]:
 
 
 def _changed_clones(folder: Path) -> Iterator[Path]:
-    """Yield the clones below a folder that have unpushed commits or modified files. pip and Composer make clones."""
+    """Yield the clones below a folder that have unpushed commits or new or modified files."""
     for parent, folders, _ in () if folder.is_symlink() else os.walk(folder):
         if ".git" in folders:
             folders.remove(".git")
             clone = Path(parent)
             try:
-                is_changed = _has_unpushed_commits(clone) or bool(_status(clone, "--untracked-files=no"))
+                changed = (_lineage(clone / record[3:], clone) for record in _status(clone))
+                has_files = any(not any(_is_disposable(path, clone) for path in lineage) for lineage in changed)
+                is_changed = has_files or _has_unpushed_commits(clone)
             except Failed:  # Git cannot read it, so it may have work.
                 is_changed = True
             if is_changed:
                 yield clone
 
 
-def _has_unpushed_commits(repository: Path) -> bool:
-    is_shallow = git(repository, "rev-parse", "--is-shallow-repository") == "true"
-    fetched = ["--min-parents=1"] if is_shallow else []  # A commit that was fetched by its id is on no remote branch.
+def unpushed_submodules(worktree: Path) -> Iterator[Path]:
+    """Yield the submodules whose repositories have unpushed commits. These outlast `git submodule deinit`."""
+    modules = worktree / git(worktree, "rev-parse", "--git-path", "modules")
+    for git_folder in (config.parent for config in modules.rglob("config")):
+        if (git_folder / "objects").is_dir() and _has_unpushed_commits(git_folder, "--git-dir=.", "--work-tree=."):
+            yield worktree.joinpath(*(part for part in git_folder.relative_to(modules).parts if part != "modules"))
+
+
+def _has_unpushed_commits(repository: Path, *options: str) -> bool:
+    shallow = repository / git(repository, *options, "rev-parse", "--git-path", "shallow")
+    fetched = shallow.read_text().split() if shallow.exists() else []  # One fetched by its id is on no remote branch.
     local = ("HEAD", "--branches", "--reflog")
-    return bool(git(repository, "rev-list", "--max-count=1", *fetched, *local, "--not", "--remotes"))
+    return bool(git(repository, *options, "rev-list", "--max-count=1", *local, "--not", "--remotes", *fetched, "--"))
 
 
 def _source_folders(top: Path) -> set[Path]:
     """Return the folders that have tracked files, and so hold sources even if they are named `vendor` or `build`.
 
-    Hidden files and folders do not count: `.gitkeep` is no source, and `.yarn` has both tracked files and a cache.
+    A README or a `.gitkeep` is no source. Nor does a hidden folder count: `.yarn` has both tracked files and a cache.
     """
     files = (PurePath(name) for name in git_records(top, "ls-files", "-z"))
-    parents = {file.parent for file in files if not file.name.startswith(".")}
+    parents = {file.parent for file in files if not file.name.startswith((".", "README"))}
     folders = {folder for parent in parents for folder in (parent, *parent.parents)}
     return {top / folder for folder in folders if not folder.name.startswith(".")}
 
