@@ -369,7 +369,7 @@ class App:
             )
         is_scheduled = cron is not None or every is not None
         if not is_scheduled and (missed != ONCE or overlap):
-            raise Misconfigured("missed and overlap are options of a schedule. Add cron=, or leave them out.")
+            raise Misconfigured("missed and overlap are options of a schedule. Add cron= or every=, or leave them out.")
         if check_arguments not in ("raise", "warn"):
             raise Misconfigured('check_arguments must be "raise" or "warn".')
         filled_count = bool(claim) + bool(steps or session)

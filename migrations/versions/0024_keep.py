@@ -29,6 +29,17 @@ def upgrade() -> None:
         sa.PrimaryKeyConstraint("number", name=f"pk_{table}"),
     )
     op.create_index(f"ix_{table}_check_at", table, ["check_at", "number"])
+    key = sa.Text().with_variant(sa.Text(collation="C"), "postgresql")
+    op.create_table(
+        f"{prefix}task_deleted_runs",
+        sa.Column("queue", key, nullable=False),
+        sa.Column("minute_at", sa.Double, nullable=False),
+        sa.Column("function", key, nullable=False),
+        sa.Column("number", sa.BigInteger, nullable=False, autoincrement=False),
+        sa.Column("run_count", sa.Integer, nullable=False),
+        sa.Column("longest_seconds", sa.Double, nullable=False),
+        sa.PrimaryKeyConstraint("queue", "minute_at", "function", "number", name=f"pk_{prefix}task_deleted_runs"),
+    )
 
 
 def downgrade() -> None:

@@ -96,7 +96,10 @@ DROPPED_FIELD: Final = (
     "Warning: The argument %s of %s has a field %r that this worker does not know, so the task runs without it. To "
     'leave such tasks to a newer worker, give the type the pydantic setting extra="forbid".'
 )
-MISMATCH: Final = "Warning: The argument %s of %s does not fit its annotation, and is passed on as it is."
+MISMATCH: Final = (
+    "Warning: The argument %s of %s does not fit its annotation. The function gets it as it is, unless it can be "
+    "converted to that type."
+)
 WARNINGS_MAX: Final = 100
 """For each function. The names of unknown fields come from its senders."""
 MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first attempt."
@@ -265,6 +268,11 @@ class TaskFunction(Generic[C, P, R]):
                         kind = kind | None
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
+                if self._passes_mismatches and isinstance(error.__cause__, NameError):
+                    warning = "Warning: The type of %s in %s is not imported at run time, so it is not checked."
+                    logger.warning(warning, name, self.name)
+                    readers[name] = Reader(list if parameter.kind is Parameter.VAR_POSITIONAL else Any)
+                    continue
                 reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"
                 if not self._decorator_hint or parameter.default is Parameter.empty:
                     raise Misconfigured(reason) from error
@@ -371,6 +379,9 @@ class TaskFunction(Generic[C, P, R]):
             remedy = "If it was removed, add it again."
             raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
         for dropped in () if value is plain else dropped_fields(plain, value):
+            if self._passes_mismatches and isinstance(value, dict):  # Its TypedDict lacks a key.
+                self._warn_of_mismatch(name)
+                return plain
             if (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
                 self._warned.add((name, dropped))
                 logger.warning(DROPPED_FIELD, name, self.name, dropped)

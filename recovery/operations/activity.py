@@ -59,7 +59,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     result = Activity([Interval(start + index * interval_seconds) for index in range(count)])
     is_recent = (tasks.c.ended_at >= start) & (tasks.c.ended_at <= now)
     slot = rounded_down((tasks.c.ended_at - start) / interval_seconds)
-    wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(tasks)))
+    wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))
     recent = sa.select(slot.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
     # Failures are rare, so a sample would miss them. They have an index.

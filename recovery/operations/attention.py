@@ -36,6 +36,7 @@ from recovery.repositories import ReplyRepository, ScheduleRepository, Unit, Wor
 from recovery.repositories.access.webhooks import REFUSALS_MAX, WebhookRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.declarations import DeclarationRepository, is_live
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.entries import RESOLVE, RETRY, TASK, Kind
 from recovery.repositories.keys import blocked_tasks
 from recovery.repositories.schedules import ScheduleTimeRow
@@ -100,6 +101,7 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
     backlogs = Backlogs(survey.workload)
     served = [status for status in queues if obstacle(status, workers) is None]
     held = survey.held_functions(queues)
+    with_pause = {queue for queue, _ in held}
     concerns = (
         *survey.questions(queues),
         *_blocked(queues, workers, backlogs),
@@ -107,7 +109,11 @@ def overview(connection: sa.Connection, settings: Settings, sender: str | None =
         *held.values(),
         *survey.unknown_functions(queues),
         *_ignored_limits(queues, workers),
-        *(concern for status in served for concern in backlogs.concerns(status, workers)),
+        *(
+            concern
+            for status in served
+            for concern in backlogs.concerns(status, workers, has_pause=status.queue in with_pause)
+        ),
         *survey.failures(None, held),
         *survey.steps(),
         *of_replies,
@@ -382,7 +388,11 @@ class _Survey(Repository):
             to_deliver += rows.total
             sentence = f"{_replies(rows.total)} will be delivered again after an error"
             concerns.append(rows.concern(kinds.REPLIES_RETRYING, sentence, suggested("show", rows.task_ids[0][:12])))
-        for name in filter(partial(self._collects, outbox), ReplyRepository(self.unit).recipients()):
+        recipients = ReplyRepository(self.unit).recipients()
+        delivered_at = DeletedRunRepository(self.unit).delivered_at() if recipients else {}
+        for name in recipients:
+            if delivered_at.get(name, 0.0) <= self.now - COLLECTS_SECONDS and not self._collects(outbox, name):
+                continue
             # If PostgreSQL saw the name, it would expect a share of all uncollected replies, and read them all.
             unseen = sa.select(sa.literal(name)).scalar_subquery()
             is_untried = is_pending & ~has_failed & outbox.c.recipient.between(unseen, unseen)

@@ -51,12 +51,12 @@ class Backlogs(Repository):
         self._workload = workload
         self.now = workload.now
 
-    def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus]) -> Iterator[Concern]:
+    def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus], *, has_pause: bool) -> Iterator[Concern]:
         """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
         queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
-        # In an outage, all keys wait for their retries, and none of them is to blame.
-        keys = [key for key in keys if key.is_busy or 2 * key.size > status.blocked - status.event_waits]
+        if has_pause:  # Its line counts the tasks behind the keys that it holds back, and no key is to blame.
+            keys = [key for key in keys if key.is_busy or 2 * key.size > status.blocked - status.event_waits]
         backlogs = [queue_backlog, *keys]
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
             backlogs = [*keys, queue_backlog]
@@ -153,7 +153,7 @@ class Backlogs(Repository):
         """
         tasks = self.tables.tasks
         history = History(self.now - backlog.oldest_at)
-        since = waiting_since(tasks)
+        since = waiting_since(self.tables)
         last_number = self._workload.last_number
         first_waiting = last_number
         for is_waiting in self._waiting(queue, backlog.key):
@@ -180,7 +180,12 @@ class Backlogs(Repository):
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
-            history.fill_in_deleted(self.now - deleted_until, self.now - backlog.oldest_at)
+            history.limit_to(self.now - min(backlog.oldest_at, deleted_until))
+            if backlog.key is not None:  # The summaries do not tell keys apart.
+                history.assume_same_rate_before(self.now - deleted_until)
+            else:
+                for row in self._workload.deleted_runs([queue], backlog.oldest_at - MINUTE):
+                    history.add_deleted(float(row.run_count), self.now - row.minute_at, self.now - deleted_until)
         return history
 
     def _add(
@@ -248,6 +253,10 @@ class Backlogs(Repository):
         has_free_slot = not status.waiting or (slots is not None and slots.busy < slots.count)
         if key is not None and has_free_slot:
             return about_key, suggested("list", state=states.OPEN, queue=status.queue, key=key.key)
+        if slots is not None and 2 * slots.busy < slots.count:
+            return f"{busy_text(slots)}, so a limit or a pause may hold it back{ending}", suggested(
+                "limit", status.queue
+            )
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
         busy = f"{status.running} are running" if slots is None else busy_text(slots)
         return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)

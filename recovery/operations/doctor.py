@@ -148,10 +148,11 @@ def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]
 
 
 def _kept_by_replies(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
-    if rows := EarlyDeletionRepository(Unit(connection, settings)).held_by_replies():
+    if held := EarlyDeletionRepository(Unit(connection, settings)).held_by_reply():
+        queue, recipient = held
         yield Finding(
             "warning",
-            f"Tasks in {rows[0].queue!r} stay longer than their keep, because their replies to {rows[0].recipient!r} "
+            f"Tasks in {queue!r} stay longer than their keep, because their replies to {recipient!r} "
             "are not delivered.",
             "If nobody collects these replies, send with reply_to=None, or with --no-reply.",
         )

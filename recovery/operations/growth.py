@@ -49,15 +49,21 @@ class History:
         if start_age is not None:
             (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
-    def fill_in_deleted(self, stored_seconds: float, oldest_wait_seconds: float) -> None:
-        """Make up for the starts that `keep` has deleted, by assuming the highest rate that the stored ones allow.
+    def limit_to(self, seconds: float) -> None:
+        """Judge only the last seconds. With `keep`, the arrivals before the oldest waiting task are unknown."""
+        self.reliable_steps = min(self.reliable_steps, max(1, int(seconds // STEP_SECONDS)))
 
-        The arrivals are known only since the oldest waiting task, so nothing before that is judged.
-        """
+    def add_deleted(self, count: float, oldest_seconds: float, newest_seconds: float) -> None:
+        """Spread deleted starts over the minute that began `oldest_seconds` ago, up to `newest_seconds` ago."""
+        oldest_age = int(oldest_seconds // STEP_SECONDS)
+        newest_age = min(oldest_age, max(oldest_age - MINUTE_STEPS + 1, int(newest_seconds // STEP_SECONDS)))
+        for age in range(newest_age, oldest_age + 1):
+            self.add(count / (oldest_age + 1 - newest_age), self.steps, age)
+
+    def assume_same_rate_before(self, stored_seconds: float) -> None:
+        """Make up for deleted starts, by assuming the rate of the last seconds, whose tasks are still stored."""
         stored_steps = max(1, int(stored_seconds // STEP_SECONDS))
-        self.reliable_steps = min(self.reliable_steps, max(stored_steps, int(oldest_wait_seconds // STEP_SECONDS)))
-        stored_starts = sum(self.started[-stored_steps:])
-        starts_per_step = (stored_starts + NOISE_FACTOR * math.sqrt(stored_starts + 1)) / stored_steps
+        starts_per_step = (sum(self.started[-stored_steps:]) + 1) / stored_steps
         for age in range(stored_steps, self.reliable_steps):
             self.add(max(0.0, starts_per_step - self.started[self._position(age)]), self.steps, age)
             self.is_estimate = True

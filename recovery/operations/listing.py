@@ -42,7 +42,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
         count.label("open"),
         count.filter(is_claimed).label("running"),
         count.filter(is_waiting).label("waiting"),
-        sa.func.min(waiting_since(tasks)).filter(is_waiting).label("oldest_at"),
+        sa.func.min(waiting_since(settings.tables)).filter(is_waiting).label("oldest_at"),
     )
     rows = repository.execute(counted.where(in_state(tasks, *states.TASK_ACTIVE)).group_by(tasks.c.queue))
     queues = {row.queue: row for row in rows}

@@ -25,6 +25,7 @@ from recovery.repositories import (
     Unit,
     WorkerRepository,
 )
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.early_deletion import EarlyDeletionRepository, Position
 from recovery.repositories.keys import IN_LINE_MS
 from recovery.repositories.leases import OVERDUE_MAX
@@ -98,6 +99,8 @@ def delete_early(transactions: Transactions, settings: Settings, *, until: float
         deleted += count
         if after is not None:
             time.sleep(seconds * REST_WHEN_BEHIND)
+    if deleted:
+        Units(transactions, settings).write(lambda unit: DeletedRunRepository(unit).forget_old())
     return deleted
 
 

@@ -15,9 +15,11 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
+from recovery.model.exchange import Declined
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.entries import TASK
+from recovery.repositories.tasks.put_off import is_put_off
 from recovery.storage.backends.sql import is_same, json_values
 from recovery.storage.schema import Tables
 
@@ -107,9 +109,18 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
 
 
-def waiting_since(tasks: sa.Table) -> sa.ColumnElement[float]:
-    """Select when a task began to wait for its next start. A fair queue has moved `available_at` to its key's turn."""
-    return sa.case((tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at), else_=tasks.c.available_at)
+def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
+    """Select when a task began to wait for its next start.
+
+    A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
+    """
+    tasks = tables.tasks
+    return sa.case(
+        (tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at),
+        (tasks.c.last_error.is_(None), tasks.c.available_at),  # The usual case needs no lookup.
+        (is_put_off(tables, Declined.PAUSED), tasks.c.received_at),
+        else_=tasks.c.available_at,
+    )
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
@@ -125,5 +136,5 @@ def first_due_at(tables: Tables) -> sa.ColumnElement[float]:
     return sa.case(
         (tasks.c.available_at <= tasks.c.received_at, tasks.c.available_at),  # The usual case needs no lookup.
         (first_claimed_at(tables).is_not(None), tasks.c.received_at),
-        else_=waiting_since(tasks),
+        else_=waiting_since(tables),
     )

@@ -18,7 +18,7 @@ from recovery.model.workload import FunctionStats, QueueFlow, Workload, slots_of
 from recovery.operations.sampling import Sample, Sampler, complete_sample, first_due_at, is_work, number_range
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
-from recovery.repositories.early_deletion import EarlyDeletionRepository
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.entries import TASK, Kind
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.clock import NOW
@@ -93,7 +93,7 @@ class WorkloadRepository(Repository):
     @cached_property
     def deleted_until(self) -> dict[str, float]:
         """For each queue in which `keep` has deleted tasks within the retention, when the last of them had ended."""
-        latest = EarlyDeletionRepository(self.unit).deleted_until()
+        latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
 
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
@@ -130,18 +130,23 @@ class WorkloadRepository(Repository):
         usual = defaultdict[tuple[str, str | None], Runs](Runs)
         for row in rows.values():
             usual[row.queue, row.function].seconds.append(max(0.0, row.seconds, row.earlier or 0.0))
+        for row in self.deleted_runs(queues):
+            usual[row.queue, row.function].seconds.append(row.longest_seconds)
         return dict(usual)
 
-    def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
-        """Count the tasks that were done in the last seconds, by queue and function.
+    def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
+        """Return the summaries of the tasks that `keep` has deleted in these queues, by function and minute."""
+        affected = [queue for queue in queues if queue in self.deleted_until]
+        return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
 
-        If `keep` has deleted some of them, the count is scaled up from the time since.
-        """
+    def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
+        """Count the tasks that were done in the last seconds, by queue and function, with deleted ones."""
         tasks = self.tables.tasks
         counts = defaultdict[tuple[str, str | None], float](float)
         for _, row in self._ended(self._samples, tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds):
-            stored_seconds = self.now - self.deleted_until.get(row.queue, -math.inf)
-            counts[row.queue, row.function] += row.weight * max(1.0, seconds / max(stored_seconds, MINUTE))
+            counts[row.queue, row.function] += row.weight
+        for row in self.deleted_runs(list(self.deleted_until), self.now - seconds):
+            counts[row.queue, row.function] += float(row.run_count)
         return counts
 
     def _functions(self) -> list[FunctionStats]:

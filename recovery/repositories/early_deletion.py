@@ -18,16 +18,17 @@ from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.entries import DELETED_EARLY
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.rows import NumberedRow
-from recovery.storage.clock import NOW
+from recovery.repositories.tasks.lists import function_name
+from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables
 from recovery.storage.settings import RETENTION_SECONDS_MIN
 
 PAGE_ROWS: Final = 1_000
 RECHECK_SECONDS_MIN: Final = 30.0
 RECHECK_SHARE: Final = 0.1
-"""A task that something holds back is checked again after this share of the time since its end."""
+"""A task that something holds back is checked again after this share of the time since its end, or receipt."""
 UNDELIVERED_SECONDS: Final = 600.0
 """A reply that has kept its task for so long beyond `keep` is probably never collected."""
 
@@ -36,7 +37,10 @@ class KeptRow(NumberedRow):
     """What decides whether a task can be deleted early. `has_own_id` is None if it has no row in `task_deletions`."""
 
     queue: str
+    function: str | None
     state: str
+    received_at: float
+    claimed_at: float | None
     ended_at: float | None
     fence: int
     keep: float | None
@@ -106,7 +110,7 @@ class EarlyDeletionRepository(Repository):
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
     def find_due(self, after: Position) -> Due:
-        """Check the next tasks whose time has come. Those that must stay are checked again later, or never."""
+        """Check the next tasks whose time has come. The caller must delete those that this returns."""
         now = float(self.execute(sa.select(NOW)).scalar_one())
         page = [Position(*row) for row in self.execute(_due(self.tables), until=now, **after._asdict())]
         rows = self._rows(self.tables.tasks.c.number, [position.number for position in page])
@@ -114,9 +118,12 @@ class EarlyDeletionRepository(Repository):
         later = defaultdict[float, list[int]](list)
         candidates = []
         for row in rows:
-            if row.ended_at is None or row.number in hopeless:
-                continue  # An open task is looked at each time, because that costs less than writing its row.
-            if not row.has_gone_well():
+            if row.keep is None:
+                continue
+            if row.ended_at is None:
+                wait_seconds = max(row.keep, RECHECK_SHARE * (now - row.received_at))
+                later[_rounded_up(now + wait_seconds)].append(row.number)
+            elif not row.has_gone_well():
                 hopeless.add(row.number)
             elif row.kept_until() > now:
                 later[_rounded_up(row.kept_until())].append(row.number)
@@ -134,35 +141,25 @@ class EarlyDeletionRepository(Repository):
         self._forget(sorted(hopeless))
         for check_at, numbers in later.items():
             self._update(numbers, check_at=check_at)
+        DeletedRunRepository(self.unit).add([row for row in deletable.values() if not row.is_part_of_caller()], now)
         return Due(list(deletable.values()), page[-1] if len(page) == PAGE_ROWS else None)
 
-    def record_deleted(self, rows: Sequence[KeptRow]) -> None:
-        """Record up to when each queue lacks ended tasks, so that counts and warnings can allow for that."""
-        journal = self.tables.journal
-        for queue in sorted({row.queue for row in rows if not row.is_part_of_caller()}):
-            ended_at = max(row.ended_at or 0.0 for row in rows if row.queue == queue)
-            key = {"number": 0, "subject": DELETED_EARLY + queue, "fence": 0}
-            entry = {"attempt": 0, "owner": "", "reason": "", "claimed_at": ended_at, "ended_at": ended_at}
-            self.execute(self.backend.insert_new(journal, *key).values(**key, **entry))
-            older = sa.update(journal).filter_by(**key).where(journal.c.ended_at < ended_at)
-            self.execute(older.values(ended_at=ended_at))
-
-    def deleted_until(self) -> dict[str, float]:
-        """Return, for each queue that has had tasks deleted early, when the last of them had ended."""
-        journal = self.tables.journal
-        after_prefix = DELETED_EARLY.replace(":", ";")  # A range uses the index, which LIKE may not.
-        is_entry = (journal.c.number == 0, journal.c.subject > DELETED_EARLY, journal.c.subject < after_prefix)
-        rows: Any = self.execute(sa.select(journal.c.subject, journal.c.ended_at).where(*is_entry))
-        return {subject.removeprefix(DELETED_EARLY): ended_at for subject, ended_at in rows}
-
-    def held_by_replies(self) -> list[KeptRow]:
-        """Return some of the tasks that would long be gone if their replies had been delivered."""
-        now = float(self.execute(sa.select(NOW)).scalar_one())
+    def held_by_reply(self) -> tuple[str, str] | None:
+        """Return the queue and the recipient of a task that would long be gone if its reply had been delivered."""
+        tasks = self.tables.tasks
+        outbox = self.tables.outbox
         deletions = self.tables.deletions
-        oldest = sa.select(deletions.c.number).order_by(deletions.c.number).limit(PAGE_ROWS)
-        rows = self._rows(self.tables.tasks.c.number, self.execute(oldest).scalars().all())
-        overdue = (row for row in rows if row.has_gone_well() and row.kept_until() + UNDELIVERED_SECONDS < now)
-        return [row for row in overdue if row.has_undelivered_reply()]
+        is_overdue = tasks.c.ended_at + tasks.c.keep + UNDELIVERED_SECONDS < NOW_ONCE
+        is_no_key = ~deletions.c.has_own_id | (tasks.c.ended_at + RETENTION_SECONDS_MIN < NOW_ONCE)
+        is_undelivered = outbox.c.recipient.is_not(None) & (outbox.c.state != states.SENT)
+        held = sa.select(tasks.c.queue, outbox.c.recipient).join_from(
+            deletions, tasks, tasks.c.number == deletions.c.number
+        )
+        held = held.join(outbox, outbox.c.number == tasks.c.number)
+        row = self.execute(
+            held.where(tasks.c.state == states.DONE, is_overdue, is_no_key, is_undelivered).limit(1)
+        ).first()
+        return None if row is None else (row.queue, row.recipient)
 
     def _requests(self, rows: Sequence[KeptRow]) -> dict[int, list[KeptRow]]:
         """Return all tasks of the requests to which these belong, by the number of the first.
@@ -253,6 +250,8 @@ def _kept_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa.S
     deletions = tables.deletions
     rows = sa.select(
         *tasks.c["number", "queue", "state", "ended_at", "fence", "keep", "max_attempts", "caller", "budget_usd"],
+        *tasks.c["received_at", "claimed_at"],
+        function_name(tables),
         *inbox.c["parent", "root"],
         outbox.c.recipient,
         outbox.c.state.label("reply_state"),

@@ -43,6 +43,8 @@ UPGRADE: Final = "upgrade"
 """The subject of one more such entry: the tables of release 905cba8 were converted."""
 DELETED_EARLY: Final = "deleted:"
 """With a queue's name appended, the subject of an entry with the number 0: `keep` has deleted up to `ended_at`."""
+DELIVERED_TO: Final = "delivered:"
+"""The same with a recipient's name: `keep` has deleted a reply that was delivered to it by `ended_at`."""
 UNPAUSE: Final = "unpause:"
 """With a queue's name appended, the subject of an entry with the number 0 whose `attempt` counts its unpauses."""
 

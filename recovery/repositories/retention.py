@@ -86,12 +86,8 @@ class RetentionRepository(Repository):
 
     def delete_early(self, after: Position) -> tuple[int, Position | None]:
         """Delete the next tasks whose `keep` has ended. Return their number, and where to go on or None at the end."""
-        early = EarlyDeletionRepository(self.unit)
-        rows, following = early.find_due(after)
-        if not rows:
-            return 0, following
-        early.record_deleted(rows)
-        return self._delete(rows), following
+        rows, following = EarlyDeletionRepository(self.unit).find_due(after)
+        return self._delete(rows) if rows else 0, following
 
     def _with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
         """Return the numbers of the roots that have a task below them, or a retry."""

@@ -41,7 +41,7 @@ class DeclaredSchedules:
         }
         if scheduled and queue.runtime.is_service:
             logger.warning(
-                "A worker with a token cannot store the schedules of cron=. Run one with the database's URL."
+                "A worker with a token cannot store the schedules of functions. Run one with the database's URL."
             )
             scheduled = {}
         if scheduled and queue.settings.principal is None:

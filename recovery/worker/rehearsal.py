@@ -66,7 +66,7 @@ class _DryReplay(Replay):
     """Ends the run at the first new step, or at the last stored one: the code after that has never run."""
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
-        super().__init__(queue, attempt, threads, threads, threads)
+        super().__init__(queue, attempt, threads, threads, threads, queue.settings)
         self._stored = self.stored = StoredSteps(items)
         self._last = self.stored.next_number - 1
         self.unchecked = 0

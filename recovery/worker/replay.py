@@ -48,6 +48,7 @@ from recovery.model.workflows.steps import (
 )
 from recovery.model.workflows.stored_steps import Mismatch, StoredSteps, WantedStep
 from recovery.queue import Queue
+from recovery.storage.settings import Settings
 from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Interruption, store_costs
 from recovery.worker.execution.open_transactions import has_connection, has_transaction_on
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
@@ -91,11 +92,17 @@ class Replay:
     """
 
     def __init__(
-        self, queue: Queue, attempt: Attempt, threads: Executor, slot_threads: Executor, spare_threads: Executor
+        self,
+        queue: Queue,
+        attempt: Attempt,
+        threads: Executor,
+        slot_threads: Executor,
+        spare_threads: Executor,
+        settings: Settings,
     ) -> None:
         self._spare_threads = spare_threads
         self._queue, self._attempt, self._threads, self._slot_threads = queue, attempt, threads, slot_threads
-        self.settings = queue.settings
+        self.settings = settings
         self._stored: StoredSteps | None = None
         self._in_handlers: dict[int, tuple[Step, bool]] = {}
         """The steps that are, were or may be cleanups, each with the `is_cleanup` that is stored for it."""

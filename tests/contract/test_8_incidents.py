@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from recovery import (
     App,
+    CallFailed,
     InvalidEnvelope,
     ManualClock,
     Message,
@@ -424,11 +425,16 @@ def test_8_19_tasks_that_fail_together_and_their_workflows_keep_their_causes(dat
     def charge(order):
         if order % 4:
             raise Failed(f"order {order} was refused")
-        raise Failed(f"order {order} is fraud")
+        raise KeyError(order)
 
     @app.task(steps=True)
     def checkout(task, order):
-        task.call(charge.message(order))
+        try:
+            task.call(charge.message(order))
+        except CallFailed as error:
+            if order % 2:
+                raise
+            raise Failed(f"order {order} was not shipped") from error
 
     with Queue.open(database_url, principal="shop") as queue:
         queue.send_all([function.message(order) for function in (charge, checkout) for order in range(12)])
@@ -468,6 +474,32 @@ def test_8_14_a_pause_counts_the_tasks_behind_its_keys_and_blames_no_key(queue, 
         queue.runtime.exchange(Exchange("w", updates))
     (concern,) = concerns(queue).values()
     assert concern.sentence.startswith("3 of invoice() held by a pause, and 117 more wait for their keys")
+
+
+def test_8_14_several_keys_that_wait_for_their_retries_are_reported(queue, clock):
+    for _ in range(20):
+        for tenant in "abc":
+            send(queue, 5, key=tenant, max_attempts=10)
+        for claim in queue.claim_batch("w", 3):
+            queue.fail(claim, REFUSED, delay=3_000)
+        clock.advance(60)
+    assert "falling_behind" in concerns(queue)
+
+
+def test_8_14_a_pause_does_not_reset_the_age_of_a_task(queue, clock):
+    send(queue, 1)
+    clock.advance(300)
+    put_off = Update(queue.claim("w"), Action.RELEASE, reason="429", began=False, delay=30, declined=Declined.PAUSED)
+    queue.runtime.exchange(Exchange("w", [put_off]))
+    clock.advance(30)
+    assert queue.queues()[0].oldest_at == clock.now - 330
+
+
+def test_8_19_a_group_shows_its_most_frequent_error(queue, clock):
+    fail(queue, clock, 3, "HTTPError: Unauthorized for {} (at billing.py:12)")
+    fail(queue, clock, 1, "HTTPError: Not Found (at billing.py:12)")
+    (group,) = concerns(queue)["failed"].groups
+    assert "Unauthorized" in group.error
 
 
 def test_8_14_a_backlog_that_grows_every_night(queue, clock):

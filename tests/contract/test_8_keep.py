@@ -157,7 +157,7 @@ def test_8_22_keep_is_from_a_minute_up_to_the_retention(queue, keep):
         queue.send("default", {}, keep=keep)
 
 
-@pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(200, 18, []), (200, 20, []), (0, 45, ["falling_behind"])])
+@pytest.mark.parametrize(("backlog", "arrivals", "kinds"), [(200, 18, []), (200, 20, []), (0, 30, ["falling_behind"])])
 def test_8_22_deleted_tasks_cause_no_false_warning_and_hide_no_backlog(
     queue, clock, stored_after, backlog, arrivals, kinds
 ):
@@ -170,3 +170,50 @@ def test_8_22_deleted_tasks_cause_no_false_warning_and_hide_no_backlog(
         if tick >= 20:
             queue.note_worker("w", slots=[WorkerSlots(("default",), 2)])
             assert [concern.kind for concern in queue.overview().attention] == kinds
+
+
+def kinds_of_attention(queue):
+    queue.note_worker("w", slots=[WorkerSlots(("default",), 2)])
+    return [concern.kind for concern in queue.overview().attention]
+
+
+def test_8_22_a_key_that_falls_behind_is_still_reported(queue, stored_after):
+    for _ in range(40):
+        queue.send_all([Message("default", {}, key="acme", **SHORT)] * 3)
+        finish_all(queue)
+        stored_after(30)
+    assert kinds_of_attention(queue) == ["falling_behind"]
+
+
+def test_8_22_deleted_successes_and_long_runs_still_count(queue, clock, stored_after):
+    queue.send_all([Message("default", {}, **SHORT)] * 32)
+    slow, retried, *quick = queue.claim_batch("w", 32)
+    queue.fail(retried, "no", delay=3_000)
+    queue.finish_batch([(claim, None) for claim in quick[:20]])
+    clock.advance(300)
+    queue.finish_batch([(claim, None) for claim in quick[20:]])
+    assert len(stored_after(100)) == 2
+    assert kinds_of_attention(queue) == []
+    queue.finish(slow, None)
+
+
+def test_8_22_a_deliverer_that_has_stopped_is_still_noticed(queue, stored_after):
+    for is_delivered in (True, False):
+        queue.send("default", {}, keep=60)
+        finish_all(queue)
+        if is_delivered:
+            queue.settle(queue.claim_reply("d"), delivered=True)
+        assert len(stored_after(400)) == (not is_delivered)
+    assert kinds_of_attention(queue) == ["replies_stalled"]
+
+
+@pytest.mark.parametrize("newest", [True, False])
+def test_8_22_a_list_goes_on_after_a_task_that_was_deleted(queue, clock, stored_after, newest):
+    task_ids = []
+    for options in ({}, SHORT, {}):
+        task_ids.append(queue.send("default", {}, **options).task_id)
+        clock.advance(1)
+    finish_all(queue)
+    last = queue.task(task_ids[1])
+    stored_after(100)
+    assert [task.task_id for task in queue.tasks(after=last, newest=newest)] == [task_ids[0 if newest else 2]]

@@ -123,6 +123,29 @@ def test_4_35_carried_values_are_set_in_the_attempt_its_hooks_and_what_it_sends(
 
 
 @pytest.mark.usefixtures("in_request")
+def test_4_35_calls_carry_the_present_value_and_a_record_factory_may_set_its_name(queue, caplog, monkeypatch):
+    def make_record(*arguments, **options):
+        record = logging.LogRecord(*arguments, **options)
+        record.request_id = None
+        return record
+
+    app = App(carry=[request_id])
+    app.handler("echo")(lambda payload: request_id.get())
+
+    @app.task(steps=True)
+    def forward(task):
+        request_id.set("r-8")
+        return Finish(task.call("echo", {}), [Message("echo", {})])
+
+    monkeypatch.setattr(logging, "_logRecordFactory", make_record)
+    caplog.set_level(logging.INFO, "recovery.tasks")
+    queue.send(forward.message())
+    run_claimable(queue, app)
+    assert [task.result for task in queue.tasks()] == ["r-8"] * 3
+    assert {record.request_id for record in caplog.records} == {"r-7", "r-8"}
+
+
+@pytest.mark.usefixtures("in_request")
 def test_4_35_values_pass_through_the_service(database_url, monkeypatch):
     app = App(carry=[request_id])
     echo = app.task(name="echo")(lambda: request_id.get())
@@ -163,6 +186,18 @@ def test_4_36_with_warn_a_json_value_that_does_not_fit_is_passed_on(queue, caplo
     for function, width in ((resize, object()), (crop, 1.5)):
         with pytest.raises(InvalidEnvelope):
             function.message(width)
+
+
+def test_4_36_with_warn_an_unknown_type_counts_as_no_annotation(queue):
+    app = App(check_arguments="warn")
+
+    @app.task
+    def greet(user: "OnlyForTypeCheckers"):  # noqa: F821
+        return user
+
+    task_id = queue.send(greet.message("ann")).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == "ann"
 
 
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):

@@ -102,10 +102,22 @@ class ListRepository(Repository):
         tasks, inbox = self.tables.tasks, self.tables.inbox
         conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
         if after is not None:
-            last = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
+            last: Any = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
+            last = sa.func.coalesce(last, _number_by_time(tasks, getattr(after, "received_at", None), newest=newest))
             conditions.append(tasks.c.number < last if newest else tasks.c.number > last)
         order = tasks.c.number.desc() if newest else tasks.c.number
         return stored_tasks(self.tables).where(*conditions).order_by(order).limit(limit)
+
+
+def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
+    """Select where to go on if the last task of a page has been deleted. Tasks received with it may come again."""
+    other = tasks.alias("other")
+    at = sa.literal(received_at, sa.Double)
+    if newest:
+        return first_by(
+            sa.select(other.c.number + 1).where(other.c.received_at <= at), other.c.number.desc()
+        ).scalar_subquery()
+    return first_by(sa.select(other.c.number - 1).where(other.c.received_at >= at), other.c.number).scalar_subquery()
 
 
 def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
@@ -181,15 +193,16 @@ def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
 
 
 def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[Any]:
-    """Select the named cause of the first call in a task's step that has failed."""
+    """Select the named cause and the stored reason of the first call in a task's step that has failed."""
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
-    calls = sa.select(named_cause(tables)).join_from(steps, inbox, inbox.c.task_id == steps.c.called)
-    calls = calls.join(tasks, tasks.c.number == inbox.c.number)
-    return first_by(
-        calls.where(steps.c.number == number, steps.c.step == step, tasks.c.state != states.DONE), steps.c.item
+    calls = sa.select(named_cause(tables), stored_reason(tables))
+    calls = calls.join_from(steps, inbox, inbox.c.task_id == steps.c.called).join(
+        tasks, tasks.c.number == inbox.c.number
     )
+    calls = calls.where(steps.c.number == number, steps.c.step == step, tasks.c.state.concat("") == states.FAILED)
+    return first_by(calls, steps.c.item)
 
 
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -12,6 +13,7 @@ from queue import Empty, SimpleQueue
 from typing import Final
 
 from recovery.errors import Busy, RecoveryError
+from recovery.handlers import origin
 from recovery.integrations.logs import TASK_FIELDS, carried_fields
 from recovery.model.encoding.display import one_line
 from recovery.model.messages import Claim
@@ -31,6 +33,7 @@ ONE_WRITER: Final = (
 )
 LOCKED_MAX: Final = 100
 """With more endings than this waiting for locks, the worker claims nothing."""
+OUTCOME_LINE: Final = "Task %s of %s is %s after attempt %d%s"
 LOGGED_FIELDS: Final = (*TASK_FIELDS, "state", "error", "ran_seconds")
 FAILURES: Final = (Kind.FAILED, Kind.PERMANENT, Kind.LOST)
 
@@ -203,14 +206,16 @@ def log_outcomes(outcomes: Sequence[Outcome]) -> None:
     for outcome in outcomes:
         has_failed = outcome.kind in FAILURES or outcome.state == FAILED
         if has_failed or wants_all:
-            own_fields = {name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value}
-            task_logger.log(
-                logging.WARNING if has_failed else logging.INFO,
-                "Task %s of %s is %s after attempt %d%s",
-                outcome.task_id[:12],
-                one_line(outcome.function or outcome.queue),
-                outcome.state,
-                outcome.attempt,
-                f": {one_line(outcome.error)}" if outcome.error else "",
-                extra=carried_fields(outcome.carried) | own_fields,
-            )
+            level = logging.WARNING if has_failed else logging.INFO
+            if not task_logger.isEnabledFor(level):
+                continue
+            subject = one_line(outcome.function or outcome.queue)
+            ending = f": {one_line(outcome.error)}" if outcome.error else ""
+            values = (outcome.task_id[:12], subject, outcome.state, outcome.attempt, ending)
+            fields = {name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value}
+            try:  # The application's record factory and filters run here. `extra=` would refuse a name that they set.
+                record = task_logger.makeRecord(task_logger.name, level, __file__, 0, OUTCOME_LINE, values, None)
+                vars(record).update(carried_fields(outcome.carried) | fields)
+                task_logger.handle(record)
+            except Exception as error:  # noqa: BLE001 - logging must not stop the worker
+                print(f"The end of a task could not be logged: {origin(error)}", file=sys.stderr)  # noqa: T201
