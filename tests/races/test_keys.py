@@ -116,6 +116,25 @@ def test_12_7_locked_keys_leave_the_slots_free(queue, open_queue, engine, action
 
 
 @only_postgresql
+def test_12_7_one_locked_key_is_released_while_another_stays_locked(queue, open_queue, engine):
+    """The result whose key is free is stored in a batch with the locked one, and is reported once."""
+    holders = {key: send(queue, f"first of {key}", key) for key in "abc"}
+    free = send(queue, "free", None)
+    worker = Worker(open_queue(principal="agent-a", busy_seconds=600), lambda payload: 1)
+    with ThreadPoolExecutor(1) as pool:
+        with engine.begin() as slow:
+            send(queue.on(slow), "second of c", "c")
+            with engine.begin() as quick:
+                send(queue.on(quick), "second of a", "a")
+                send(queue.on(quick), "second of b", "b")
+                draining = pool.submit(worker.run, drain=True)
+                assert queue.wait(free, PATIENCE_SECONDS).state == "done"
+            assert queue.wait(holders["b"], PATIENCE_SECONDS).state == "done"
+        draining.result(PATIENCE_SECONDS)
+    assert states(queue) == ["done"] * 7
+
+
+@only_postgresql
 def test_12_7_two_holders_send_to_each_others_key(queue, open_queue, engine, rival):
     """Each in a transaction of its own, which nobody would repeat after a deadlock."""
     sender = open_queue(principal="agent-a", max_hops=99)
