@@ -391,7 +391,8 @@ class _Survey(Repository):
         recipients = ReplyRepository(self.unit).recipients()
         delivered_at = DeletedRunRepository(self.unit).delivered_at() if recipients else {}
         for name in recipients:
-            if delivered_at.get(name, 0.0) <= self.now - COLLECTS_SECONDS and not self._collects(outbox, name):
+            had_deleted_reply = name in delivered_at and delivered_at[name] > self.now - COLLECTS_SECONDS
+            if not had_deleted_reply and not self._collects(outbox, name):
                 continue
             # If PostgreSQL saw the name, it would expect a share of all uncollected replies, and read them all.
             unseen = sa.select(sa.literal(name)).scalar_subquery()

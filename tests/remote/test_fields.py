@@ -11,7 +11,14 @@ from recovery.remote import RemoteQueue
 from recovery.storage.settings import SettingsArguments
 from tests.plugins.commands import on_sqlite
 
-SAMPLES = {"traceparent": f"00-{1:032}-{2:016}-01", "run_at": 1500.0, "deadline": 5000.0, "if_open": "skip"}
+SAMPLES = {
+    "keep": 60.0,
+    "traceparent": f"00-{1:032}-{2:016}-01",
+    "run_at": 1500.0,
+    "deadline": 5000.0,
+    "if_open": "skip",
+}
+SAMPLES["carried"] = {"request_id": "r-1"}
 """A value for each option that does not take just any text or small number."""
 
 
@@ -38,7 +45,7 @@ def test_6_10_the_remote_queue_takes_and_uses_every_argument():
 def test_every_way_in_has_the_same_options_and_filters():
     """A field that is not declared as an option or a criterion would be dropped on the way to the service."""
     options = {*OPTIONS, "payload", "reply_to"}
-    assert names(Queue.send) == options | {"to", "message_id", "parent"}
+    assert names(Queue.send) == options - {"carried"} | {"to", "message_id", "parent"}
     assert {field.name for field in fields(Message)} == options | {"to", "message_id"}
     assert {field.name for field in fields(Envelope)} == options | {"queue", "message_id", "sender", "hops", "kind"}
     assert names(Queue.tasks) == {*CRITERIA, "newest", "limit", "after"}
@@ -50,7 +57,7 @@ def test_6_10_every_option_arrives(remote, open_queue):
     for name, spec in OPTIONS.items():
         option = {name: SAMPLES.get(name, "sample" if spec.rule.schema.get("type") == "string" else 7)}
         option |= {"key": "its own"} if name == "if_open" else {}
-        task_id = remote.send("default", {}, message_id=name, **option).task_id
+        task_id = remote.send(Message("default", {}, message_id=name, **option)).task_id
         assert queue.receive(Envelope(name, "shop", {}, **option), AuthContext("shop")).duplicate
         assert remote.cancel(task_id)
         retried = remote.task(remote.retry(task_id).task_id)
