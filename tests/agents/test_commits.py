@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 import subprocess
 import sys
 import threading
@@ -87,7 +88,7 @@ def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
     assert "the check has failed" in task.last_error
     assert Path(shop.read("place"), file).exists()
     shop.work("", check="true")
-    assert f'"not_in_the_checked_commit": ["{file}"]' in shop.read("prompt")
+    assert f'"not_in_the_checked_commit": ["{package}/lib"]' in shop.read("prompt")
 
 
 @pytest.mark.slow
@@ -126,13 +127,13 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
         git -C library commit -qam Litter && git commit -qam Litter"""
     result = shop.task(script, check=check, check_copy=["*.env"]).result
     assert result["changed_files"] == ["web/ui/index.js"]
-    assert result["uncommitted"] == ["lib/other", "test.env"]
+    assert result["uncommitted"] == ["lib/other", "lib/vendor/c", "test.env"]
     kept = Path(result["kept_worktree"])
     assert (kept / "web/node_modules/a").read_text() == "kept\n"
     assert git(kept, "status", "--porcelain") == ""
     assert "Litter" not in git(shop.folder, "log", "--all")
     assert len(git(shop.folder, "worktree", "list").splitlines()) == 2
-    assert not list(shop.home.glob("data/recovery/runs/*/checkout-*"))
+    assert not list(shop.home.glob("data/recovery/worktrees/checkout-*"))
 
 
 @pytest.mark.slow
@@ -262,6 +263,7 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
         ("git clone -q ~/library node_modules/tool; echo new > node_modules/tool/README", ["node_modules/tool"]),
         ("git clone -q ~/library .venv/tool; git -C .venv/tool commit -q --allow-empty -m New", [".venv/tool"]),
         (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; git submodule deinit -fq .", ["library"]),
+        ("echo vendor >> .gitignore; mkdir -p vendor app/vendor; touch vendor/a app/vendor/b", ["app/vendor/b"]),
         ("touch library/new", ["library/new"]),
         ("git init -q tool; git -C tool commit -q --allow-empty -m New", ["tool"]),
     ],
@@ -303,6 +305,22 @@ def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop)
     second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
     shop.work("touch footer", check="test -e local.env")
     assert shop.queue.task(second_id).result["branch"] == first.result["branch"]
+
+
+@pytest.mark.slow
+def test_15_18_relative_links_work_in_the_checkout_and_build_records_are_left_out(shop):
+    script = "mkdir -p node_modules/.cache; ln -s ../../../../../../library node_modules/library"
+    check = "test -e node_modules/library/README && test ! -e node_modules/.cache"
+    assert shop.task(script, check=check).state == "done"
+
+
+@pytest.mark.slow
+def test_15_20_the_agent_gets_a_turn_if_its_dependencies_were_lost(shop):
+    task = shop.task("mkdir -p node_modules; touch node_modules/a cart", check="./missing")
+    shutil.rmtree(shop.read("place"))
+    shop.work(check="test -e node_modules/a")
+    assert shop.queue.task(task.task_id).state == "done"
+    assert "deleted all ignored files" in shop.read("prompt")
 
 
 def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):

@@ -197,7 +197,10 @@ class AgentHandler:
                     self._discard(claim, worktree)
                 # Named first, so that the next attempt finds a worktree that this one leaves half made.
                 claim = self._runs.remember(claim, worktree=worktree.folder.name)
+                has_lost_files = "run" in checkpoint and not worktree.folder.exists()
                 is_new = worktree.open(commit)
+            if has_lost_files and self._check is not None and (earlier := self._runs.earlier(claim)) is not None:
+                self._check.note_lost_worktree(earlier)
             if is_new or "run" not in checkpoint:
                 first_commit = worktree.head()
             else:  # If an earlier release has begun the task, the checkpoint lacks the entry.
@@ -314,8 +317,6 @@ class AgentHandler:
         options |= {"chain": conversation.chain, "step": conversation.next_step, "arguments": self._fingerprint}
         options |= {"cancel_seconds": self._profile.cancel_seconds, "failed_check": conversation.failed_check}
         unset = () if self._repository is None else OTHER_REPOSITORY
-        if self._repository is not None and self._check is not None:
-            options["environment"] = self._check.variables_in_worktree()
         run = self._runs.start(claim, command, prompt, session=session, unset=unset, syncs_cwd=True, **options)
         self._wait(claim, conversation, spending, run)
         return run

@@ -14,12 +14,14 @@ from typing import Final
 
 from recovery import handlers
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
-from recovery.agents.coding.places import locked
+from recovery.agents.coding.places import CHECKOUT_PREFIX, WORKTREES, locked
 from recovery.agents.coding.uncommitted import files_for_check
 from recovery.handlers import Failed
 from recovery.storage.disk import remove_folder
+from recovery.storage.settings import data_folder, make_data_folder
 
-PREFIX: Final = "checkout-"
+BUILD_RECORDS: Final = ("node_modules/.cache", "*.tsbuildinfo")
+"""These would tell a build that its output, which the checkout lacks, is up to date."""
 RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
 """The files in which Python's installers write the absolute path of an environment or of a project."""
 RELOCATED_BYTES_MAX: Final = 1024 * 1024
@@ -36,9 +38,10 @@ class Checkout:
     """The values of `--check-copy`."""
 
     @classmethod
-    def below(cls, parent: Path, worktree: Path, patterns: Sequence[str]) -> Checkout:
-        """Return a checkout in a new, empty folder."""
-        return cls(worktree.resolve(), Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent)).resolve(), patterns)
+    def for_run(cls, agent_run: Path, worktree: Path, patterns: Sequence[str]) -> Checkout:
+        """Return a checkout in a new, empty folder. It lies as deep as the worktree, so relative links still work."""
+        home = tempfile.mkdtemp(prefix=_prefix(agent_run), dir=make_data_folder(WORKTREES))
+        return cls(worktree.resolve(), Path(home).resolve(), patterns)
 
     @property
     def folder(self) -> Path:
@@ -76,7 +79,8 @@ class Checkout:
         if stat.S_ISDIR(status.st_mode):
             target.mkdir(parents=True, exist_ok=True)
             for child in source.iterdir():
-                self._copy(child)
+                if not any(map(child.match, BUILD_RECORDS)) or any(map(child.match, self.patterns)):
+                    self._copy(child)
             shutil.copystat(source, target)  # With a new time, `make` would take old dependencies for up to date.
             return
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -109,7 +113,11 @@ def _submodules(top: Path) -> dict[str, str]:
     return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
 
 
-def remove_checkouts(parent: Path) -> None:
-    """Delete the checkouts that interrupted checks have left in a folder."""
-    for folder in parent.glob(f"{PREFIX}*"):
+def _prefix(agent_run: Path) -> str:
+    return f"{CHECKOUT_PREFIX}{agent_run.name}-"
+
+
+def remove_checkouts(agent_run: Path) -> None:
+    """Delete the checkouts that interrupted checks of a run have left."""
+    for folder in (data_folder() / WORKTREES).glob(f"{_prefix(agent_run)}*"):
         remove_folder(folder)

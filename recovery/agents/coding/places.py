@@ -35,6 +35,9 @@ NAME: Final = re.compile(r"[0-9a-f]{12}(-[0-9]{1,9})?")
 SUBJECT_CHARACTERS_MAX: Final = 72
 BRANCH_WORDS_BYTES_MAX: Final = 40
 LISTED_FILES_MAX: Final = 100
+WORKTREES: Final = "worktrees"
+CHECKOUT_PREFIX: Final = "checkout-"
+"""How the folders of checks begin, beside those that have each repository's worktrees."""
 NO_CHANGES: Final = "no changes"
 
 
@@ -48,7 +51,7 @@ class Changes(NamedTuple):
         """Return the fields that tell the reader of a result what was done."""
         count = len(self.files)
         summary = f"{count} file{'' if count == 1 else 's'} changed" if count else NO_CHANGES
-        return {"commit": self.commit, "changes": summary, "changed_files": _listed(self.files)}
+        return {"commit": self.commit, "changes": summary, "changed_files": listed(self.files)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +72,7 @@ class Worktree:
     @classmethod
     def named(cls, repository: Path, name: str, subject: str) -> Worktree:
         """Return the worktree with this name. It may not exist yet. A new branch begins with words of `subject`."""
-        folder = data_folder() / "worktrees" / name  # Where earlier releases put it, for any repository.
+        folder = data_folder() / WORKTREES / name  # Where earlier releases put it, for any repository.
         if not (
             folder.exists() and f"worktree {folder.resolve()}\n" in git(repository, "worktree", "list", "--porcelain")
         ):
@@ -191,10 +194,10 @@ class Worktree:
         options = ("-r", "-z", "--name-only", "--ignore-submodules=none")
         return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
-    def unsaved_paths(self) -> list[str]:
+    def _unsaved_paths(self) -> list[str]:
         """Return the first paths of the work that no commit holds."""
         paths = {*unsaved_work(self.folder), *unpushed_submodules(self.folder)}
-        return _listed(sorted(str(path.relative_to(self.folder)) for path in paths))
+        return listed(sorted(str(path.relative_to(self.folder)) for path in paths))
 
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
         """Remove the worktree, or keep it if it has work that no commit holds. Return what a result says about that.
@@ -208,7 +211,7 @@ class Worktree:
             git(self.folder, "branch", "--force", branch)
         sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
         result: dict[str, Any] = {}
-        if unsaved := self.unsaved_paths():
+        if unsaved := self._unsaved_paths():
             write_synced(self._kept, commit)
             git(self.folder, "update-ref", "--no-deref", "HEAD", commit)  # The user may now check the branch out.
             result = {"kept_worktree": str(self.folder), "uncommitted": unsaved}
@@ -224,8 +227,12 @@ class Worktree:
         return result | {"branch": branch}
 
     def _remove_expired(self) -> None:
-        """Remove the repository's worktrees that have been kept for seven days."""
-        for marker in (data_folder() / "worktrees" / folder_key(self.repository)).glob("*.kept"):
+        """Remove the repository's worktrees that have been kept for seven days, and checkouts as old as that."""
+        for checkout in (data_folder() / WORKTREES).glob(f"{CHECKOUT_PREFIX}*"):
+            with suppress(FileNotFoundError):  # Its check has just ended.
+                if time.time() - checkout.stat().st_mtime > KEPT_SECONDS:
+                    remove_folder(checkout)
+        for marker in (data_folder() / WORKTREES / folder_key(self.repository)).glob("*.kept"):
             if time.time() - marker.stat().st_mtime > KEPT_SECONDS:
                 folder = marker.with_suffix("")
                 with suppress(Failed):  # Somebody may have committed there by hand.
@@ -242,7 +249,7 @@ def _remove_worktree(repository: Path, folder: Path) -> None:
         logger.warning("Warning: A worktree could not be deleted. Its remaining files are in %s", folder)
 
 
-def _listed(paths: Sequence[str]) -> list[str]:
+def listed(paths: Sequence[str]) -> list[str]:
     """Return the first paths as text that JSON can hold."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
@@ -314,7 +321,7 @@ def _try_lock(file: IO[str]) -> bool:
 @contextmanager
 def locked(repository: Path) -> Iterator[None]:
     """Open or close one worktree of a repository at a time: git fails if it meets one that is half made."""
-    with (make_data_folder("worktrees") / f"{folder_key(repository)}.lock").open("w") as lock:
+    with (make_data_folder(WORKTREES) / f"{folder_key(repository)}.lock").open("w") as lock:
         wait_until(lambda: _try_lock(lock), math.inf)
         yield
 

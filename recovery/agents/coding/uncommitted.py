@@ -19,11 +19,11 @@ CACHES: Final = (
     ".eslintcache", ".gradle", ".husky", ".hypothesis", ".next", ".nox", ".nuxt", ".nyc_output", ".parcel-cache",
     ".svelte-kit", ".tox", ".turbo", "__pycache__", "_build", "_version.py", "htmlcov",
 )  # fmt: skip
-BUILDS: Final = ("build", "coverage", "dist", "obj", "out", "target")
-"""Source folders have these names too, so they count only at the top of a repository or beside a project file."""
+AMBIGUOUS: Final = ("build", "coverage", "dist", "obj", "out", "target", "vendor")
+"""Source folders have these names too, so they are deleted only at the top of a repository or beside a project file."""
 PROJECT_FILES: Final = (
-    "*.csproj", "CMakeLists.txt", "Cargo.toml", "build.gradle*", "package.json", "pom.xml", "pyproject.toml",
-    "setup.py",
+    "*.csproj", "CMakeLists.txt", "Cargo.toml", "Gemfile", "build.gradle*", "composer.json", "go.mod", "package.json",
+    "pom.xml", "pyproject.toml", "setup.py",
 )  # fmt: skip
 IGNORED: Final = "!! "
 """How `git status --porcelain` marks an ignored path."""
@@ -41,7 +41,19 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
         is_named = any(_matches(folder.relative_to(worktree), patterns) for folder in lineage)
         return is_named or any(_is_dependency(folder) for folder in lineage if folder not in sources)
 
-    yield from filter(is_wanted, _ignored(top, is_leaf=is_wanted))
+    def is_leaf(path: Path) -> bool:
+        return is_wanted(path) or (not patterns and _is_disposable(path, top))
+
+    yield from filter(is_wanted, _ignored(top, is_leaf=is_leaf))
+
+
+def ignored_paths(top: Path) -> list[Path]:
+    """Return what git ignores, with a folder as one path, and with the caches last."""
+    return sorted(_ignored(top, is_leaf=lambda _: True), key=lambda path: (_is_cache(path, top), path))
+
+
+def _is_cache(path: Path, top: Path) -> bool:
+    return any(_matches(folder, ("__pycache__", ".*_cache", "*.pyc")) for folder in _lineage(path, top))
 
 
 def unsaved_work(top: Path) -> Iterator[Path]:
@@ -139,6 +151,6 @@ def _is_dependency(path: Path) -> bool:
 
 
 def _is_disposable(path: Path, top: Path) -> bool:
-    if path.name in BUILDS:
+    if path.name in AMBIGUOUS:
         return path.parent == top or any(_matches(file, PROJECT_FILES) for file in path.parent.iterdir())
     return _matches(path, CACHES) or _is_dependency(path)

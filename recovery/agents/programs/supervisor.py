@@ -12,7 +12,6 @@ standard library. The folder has these files:
 - `bin`, `steps`: for a program that can take steps, the first folder of its PATH, and the files of `step_commands`
 - `end.json`: written last, when no process of the program lives any more, and what it has written is on the disk
 - `check-*`: the same kind of folder for each check of an agent's work
-- `checkout-*`: the commit that is being checked
 """
 
 from __future__ import annotations
