@@ -6,7 +6,6 @@ The URL comes from `-x url=…`, else RECOVERY_URL, else `sqlalchemy.url`. Witho
 
 from __future__ import annotations
 
-import os
 import sys
 import warnings
 from functools import partial
@@ -20,15 +19,15 @@ from recovery.storage import schema
 from recovery.storage.backends import backend_of_url, parse_url
 from recovery.storage.backends.postgresql.migrations import exclusively
 from recovery.storage.migrate import tables_for, upgrade
-from recovery.storage.settings import url_or_default
+from recovery.storage.settings import url_in_environment, url_or_default
 from recovery.storage.upgrades import revisions
 from recovery.storage.urls import without_secrets
 
 extra = context.get_x_argument(as_dictionary=True)
-given_url = extra.get("url")
-if given_url is None and not os.environ.get("RECOVERY_URL", "").strip():
-    given_url = context.config.get_main_option("sqlalchemy.url") or None
-url = parse_url(url_or_default(given_url))
+requested_url = extra.get("url")
+if requested_url is None and not url_in_environment():
+    requested_url = context.config.get_main_option("sqlalchemy.url") or None
+url = parse_url(url_or_default(requested_url))
 tables = tables_for(backend_of_url(url), extra.get("schema"), extra.get("prefix", ""))
 metadata = schema.tables(tables.prefix).metadata  # Without a schema: `exclusively` puts that on the search path.
 

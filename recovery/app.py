@@ -14,9 +14,9 @@ import sqlalchemy as sa
 from recovery import handlers
 from recovery.app_database import AppDatabase
 from recovery.app_database import SessionFactory as SessionFactory
-from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.carrying import checked_variables
+from recovery.model.encoding.annotations import signature_of
 from recovery.model.functions import (
     MAX_RETRIES_REMEDY,
     CheckArguments,

@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar
@@ -25,7 +26,14 @@ from recovery.model.options import OPTIONS
 from recovery.model.suggestions import in_quotes, suggested
 from recovery.operations.listing import ID_CHARACTERS_MIN
 from recovery.storage.schema import tables
-from recovery.storage.settings import HIDDEN, SCHEMA_VARIABLE, default_url, is_service, url_or_default
+from recovery.storage.settings import (
+    HIDDEN,
+    SCHEMA_VARIABLE,
+    default_url,
+    is_service,
+    url_in_environment,
+    url_or_default,
+)
 from recovery.storage.urls import read_url, without_secrets
 
 DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABASE"
@@ -38,14 +46,9 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database of a command without --url. Say so if the current folder has another one."""
     url = url_or_default(None)
-    if not is_url_in_environment():
+    if not url_in_environment():
         note_local_file()
     return url
-
-
-def is_url_in_environment() -> bool:
-    """Whether RECOVERY_URL names a database."""
-    return bool(os.environ.get("RECOVERY_URL", "").strip())
 
 
 def app_in_environment() -> str | None:
@@ -80,7 +83,7 @@ def _is_ours() -> bool:
 def _url(text: str, callback: Callable[[str], str]) -> Any:
     default = partial(url_or_default, None)
     return typer.Option(
-        "--url", metavar="URL", default_factory=default, show_default=False, help=text, callback=callback
+        "--url", metavar="URL", default_factory=default, show_default=False, help=text, parser=str, callback=callback
     )
 
 
@@ -96,9 +99,26 @@ def database_only(url: str) -> str:
     return url
 
 
-Url = Annotated[str, _url(f"{DATABASE}.{DEFAULT}", database_only)]
-UrlOrService = Annotated[str, _url(f"{DATABASE}, or the service, https://HOST.{DEFAULT}", _database_or_service)]
-TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help="The prefix of the table names.")]
+@dataclass(frozen=True, repr=False)
+class Location:
+    """Where a command finds its tables. A parameter `database` of this type gives a command the database options."""
+
+    url: str
+    table_prefix: str
+
+    def open(self, **settings: Any) -> Queue:
+        """Open the queue at this location."""
+        return opened(Queue, self.url, self.table_prefix, **settings)
+
+
+_DATABASE_URL: Final = _url(f"{DATABASE}.{DEFAULT}", database_only)
+_ANY_URL: Final = _url(f"{DATABASE}, or the service, https://HOST.{DEFAULT}", _database_or_service)
+Url = Annotated[str, _DATABASE_URL]
+UrlOrService = Annotated[str, _ANY_URL]
+Database = Annotated[Location, _DATABASE_URL]
+DatabaseOrService = Annotated[Location, _ANY_URL]
+PREFIX_HELP: Final = "The prefix of the table names."
+TablePrefix = Annotated[str, typer.Option(metavar="TEXT", help=PREFIX_HELP)]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, one object per line.")]
 By = Annotated[str | None, typer.Option("--as", metavar="NAME", help="Your name, for the record.")]
 Sender = Annotated[str | None, typer.Option("--as", metavar="NAME", help="The sender's name. Not needed with a token.")]

@@ -7,18 +7,17 @@ from typing import Annotated
 import typer
 
 from recovery.cli.commands.tasks import show
-from recovery.cli.options import AsJson, TablePrefix, UrlOrService
+from recovery.cli.options import AsJson, DatabaseOrService
 
 
 def explain(
     *,
     task: Annotated[str, typer.Argument()],
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Deprecated: use `recovery show`, which does the same."""
-    show(task_id=task, url=url, table_prefix=table_prefix, as_json=as_json)
+    show(task_id=task, database=database, as_json=as_json)
 
 
 def with_former_check(words: list[str], flag: str) -> list[str]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
-from functools import partial, wraps
+from functools import wraps
 from types import FrameType
 from typing import Any, TypeVar, cast
 
@@ -24,27 +25,38 @@ def warn(old: str, remedy: str) -> None:
 
 
 def deprecated(remedy: str) -> Callable[[F], F]:
-    """Let a method warn at each call."""
-
-    def decorate(method: F) -> F:
-        warn_of_call = partial(warn, f"{method.__name__}()", remedy)
-
-        @wraps(method)
-        def call(*args: Any, **kwargs: Any) -> Any:
-            if not _has_warned.get():
-                warn_of_call()
-            return method(*args, **kwargs)
-
-        vars(call)["deprecation"] = warn_of_call
-        return cast("F", call)
-
-    return decorate
+    """Make a method warn at each call."""
+    return lambda method: _with_warning(method, lambda _: warn(f"{method.__name__}()", remedy))
 
 
-def warn_of_settle(settle: object) -> None:
-    """Warn if the caller passed `settle` to `claim`, `claim_batch` or `claim_reply`, where it has no effect."""
-    if settle is not None:
-        warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
+def accepts_settle(method: F) -> F:
+    """Make a method that claims accept the former argument `settle`, which only causes a warning."""
+
+    @wraps(method)
+    def call(*args: Any, settle: bool | None = None, **kwargs: Any) -> Any:  # noqa: ARG001 - it has no effect
+        return method(*args, **kwargs)
+
+    def warn_if_passed(kwargs: Mapping[str, Any]) -> None:
+        if kwargs.get("settle") is not None:
+            warn("The argument settle", "Leave it out: a claim always updates overdue rows first, if it can.")
+
+    signature = inspect.signature(method)
+    settle = inspect.Parameter("settle", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="bool | None")
+    vars(call)["__signature__"] = signature.replace(parameters=[*signature.parameters.values(), settle])
+    return cast("F", _with_warning(call, warn_if_passed))
+
+
+def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
+    """Wrap a method so that `warn_of_call` gets the keyword arguments of each call first."""
+
+    @wraps(method)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        if not _has_warned.get():
+            warn_of_call(kwargs)
+        return method(*args, **kwargs)
+
+    vars(call)["deprecation"] = warn_of_call
+    return cast("F", call)
 
 
 def warns_like(method: Callable[..., Any], coroutine: F) -> F:
@@ -55,7 +67,7 @@ def warns_like(method: Callable[..., Any], coroutine: F) -> F:
 
     @wraps(coroutine)
     async def call(*args: Any, **kwargs: Any) -> Any:
-        warn_of_call()
+        warn_of_call(kwargs)
         token = _has_warned.set(True)
         try:
             return await coroutine(*args, **kwargs)

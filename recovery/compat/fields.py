@@ -39,9 +39,3 @@ def join_backoff_names(backoff: Any) -> None:
             object.__setattr__(backoff, name, former)
         object.__setattr__(backoff, f"{name}_seconds", getattr(backoff, name))
     object.__setattr__(backoff, "_joined", (backoff.first, backoff.cap))
-
-
-def complete_fields(record: Any, **values: Any) -> None:
-    """In `__post_init__`: set the fields that a released, frozen record derives from its arguments."""
-    for name, value in values.items():
-        object.__setattr__(record, name, value)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from recovery.compat.deprecation import warn
-from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
+from recovery.model.encoding.annotations import signature_of
 
 
 def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
@@ -26,9 +26,3 @@ def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
         return handler
     warn("A handler that takes only the claim", "Write handler(payload, claim).")
     return lambda _payload, claim: handler(claim=claim)
-
-
-def update_in_place(claim: object, **fields: object) -> None:
-    """Change the claim that a handler got as an argument. There is no other way to give it a new fence."""
-    for name, value in fields.items():
-        object.__setattr__(claim, name, value)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from recovery.compat.deprecation import deprecated, warn
 from recovery.compat.settings import Kind
@@ -12,11 +12,18 @@ from recovery.model.encoding.canonical import REPLY_PREFIX
 from recovery.model.inputs.claims import Finish, checked_finish
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Delivery, Settlement, Verdict
 from recovery.model.validation import BATCH_MAX, checked_int
+from recovery.repositories import (
+    ClaimRepository,
+    EndingRepository,
+    OutboxRepository,
+    ReplyRepository,
+    TaskRepository,
+    Unit,
+)
+from recovery.repositories.arguments import limited
+from recovery.repositories.public import Units
+from recovery.repositories.tasks.endings import report_finish
 from recovery.storage.transactions import Savepoints, Transactions, Work
-
-if TYPE_CHECKING:
-    from recovery.repositories import ReplyRepository, Unit
-    from recovery.repositories.public import Units
 
 R = TypeVar("R")
 
@@ -38,16 +45,13 @@ class FormerQuiet:
         warn("quiet", "It is always None. Use has_open() to see whether a queue has work.")
 
 
-class FormerTaskMethods:
-    """A base of `TaskRepository` and `Methods`. It imports the repositories late, because they import it."""
+class FormerMethods(FormerRun, FormerQuiet):
+    """A base of `Methods`. Each method is one transaction."""
 
     @deprecated("Use finish() and claim(), or finish_batch() and claim_batch().")
     def finish_and_claim(
         self: Any, claim: Claim, result: Any, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool = True
     ) -> Claim | None:
-        from recovery.repositories import ClaimRepository, EndingRepository
-        from recovery.repositories.tasks.endings import report_finish
-
         units: Units = self._units
         item = Finish(*checked_finish(claim, result, units.settings.result_bytes_max))
 
@@ -61,23 +65,14 @@ class FormerTaskMethods:
         report_finish(claim)
         return next_claim
 
-
-class FormerOutboxMethods:
-    """A base of `OutboxRepository` and `Methods`."""
-
     @deprecated("Use claim_reply().")
     def claim_reply_batch(self: Any, owner: str, limit: int, *, settle: bool = True) -> list[Delivery]:
-        from recovery.repositories import ReplyRepository
-
         units: Units = self._units
         checked_int(limit, "limit", 1, BATCH_MAX)
         return units.write(lambda unit: ReplyRepository(unit).claim_batch(owner, limit))
 
     @deprecated("Use settle().")
     def settle_batch(self: Any, items: Iterable[Settlement]) -> list[Verdict]:
-        from recovery.repositories import ReplyRepository
-        from recovery.repositories.arguments import limited
-
         units: Units = self._units
         settlements = list(limited(items, "items"))
         if any(type(item) is not Settlement for item in settlements):
@@ -92,11 +87,15 @@ class FormerOutboxMethods:
         return units.write(settle)
 
 
-class FormerMethods(FormerTaskMethods, FormerOutboxMethods):
-    """A base of `Methods`. Each is one transaction, as it was."""
-
-    run = FormerRun.run
-    quiet = FormerQuiet.quiet
+def attach_to_repositories() -> None:
+    """Give the public repositories the former methods that they shared with the queue."""
+    owners = {
+        "finish_and_claim": TaskRepository,
+        "claim_reply_batch": OutboxRepository,
+        "settle_batch": OutboxRepository,
+    }
+    for name, repository in owners.items():
+        setattr(repository, name, getattr(FormerMethods, name))
 
 
 def _reply_id(item: Settlement) -> str:

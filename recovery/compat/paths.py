@@ -75,6 +75,7 @@ MOVED: Final = {
     "recovery.clock": "recovery.storage.clock",
     "recovery.compat.answers": "recovery.compat.wire",
     "recovery.compat.claims": "recovery.compat.handlers",
+    "recovery.compat.signatures": "recovery.model.encoding.annotations",
     "recovery.database": "recovery.storage.database",
     "recovery.delivery": "recovery.queue.delivery",
     "recovery.dispatcher": "recovery.worker.dispatcher",
@@ -115,6 +116,7 @@ MOVED: Final = {
     "recovery.queue.arguments": "recovery.repositories.arguments",
     "recovery.queue.finishes": "recovery.repositories.tasks.endings",
     "recovery.queue.group_commits": "recovery.repositories.public",
+    "recovery.queue.settling": "recovery.queue.resolve_warnings",
     "recovery.receiver": "recovery.queue.receiver",
     "recovery.remote.tokens": "recovery.remote.client",
     "recovery.remote.waking": "recovery.remote.runtime",
@@ -130,6 +132,7 @@ MOVED: Final = {
     "recovery.repositories.retries": "recovery.repositories.tasks.retries",
     "recovery.repositories.steps": "recovery.repositories.workflows.steps",
     "recovery.repositories.task_rows": "recovery.repositories.tasks.queries",
+    "recovery.repositories.tasks.leases": "recovery.repositories.tasks.locking",
     "recovery.repositories.tasks.retried_steps": "recovery.repositories.tasks.new_retries",
     "recovery.repositories.tokens": "recovery.repositories.access.tokens",
     "recovery.repositories.webhooks": "recovery.repositories.access.webhooks",
@@ -153,10 +156,12 @@ MOVED: Final = {
     "recovery.transactions": "recovery.storage.transactions",
     "recovery.validation": "recovery.model.validation",
     "recovery.worker.attempt": "recovery.worker.execution.attempt",
+    "recovery.worker.background": "recovery.worker.loop",
     "recovery.worker.execution.costs": "recovery.worker.execution.attempt",
     "recovery.worker.keeper": "recovery.worker.execution.keeper",
     "recovery.worker.ledger": "recovery.worker.pool.ledger",
     "recovery.worker.pool.config": "recovery.worker.pool.pool",
+    "recovery.worker.pool.leftovers": "recovery.worker.pool.processes",
     "recovery.worker.pool.purging": "recovery.worker.pool.pool",
     "recovery.worker.processes": "recovery.worker.pool.processes",
     "recovery.worker.reloading": "recovery.worker.pool.reloading",
@@ -165,6 +170,15 @@ MOVED: Final = {
     "recovery.worker.slots": "recovery.worker.execution.slots",
 }
 """The modules of a package move with it."""
+CONTENTS_MOVED: Final = {
+    "recovery.repositories.journal": "recovery.repositories.entries",
+    "recovery.repositories.outbox": "recovery.repositories.replies",
+    "recovery.repositories.tasks": "recovery.repositories.tasks.repository",
+    "recovery.storage.backends.postgresql": "recovery.storage.backends.postgresql.backend",
+    "recovery.storage.backends.sqlite": "recovery.storage.backends.sqlite.backend",
+    "recovery.storage.transactions": "recovery.compat.settings",
+}
+"""Modules that still exist, each with the module that now has some of its former names."""
 
 
 def current_path(path: str) -> str | None:
@@ -194,15 +208,18 @@ def install() -> None:
     sys.meta_path.insert(0, MovedModules())
     # A first import of this path would replace the function `recovery.migrate` by the module.
     sys.modules["recovery.migrate"] = import_module(MOVED["recovery.migrate"])
+    for path, new_home in CONTENTS_MOVED.items():
+        vars(import_module(path))["__getattr__"] = _getter_of_moved_names(path, new_home)
 
 
-def former_module(path: str) -> Callable[[str], Any]:
-    """Return the `__getattr__` of a module or a package whose earlier contents are now at `path`."""
+def _getter_of_moved_names(path: str, new_home: str) -> Callable[[str], Any]:
+    """Return the `__getattr__` for the module at `path`, which looks up missing names in `new_home`."""
+    is_package = hasattr(import_module(path), "__path__")
 
     def attribute(name: str) -> Any:
-        if name.startswith("__") or find_spec(f"{path.rpartition('.')[0]}.{name}") is not None:
+        if name.startswith("__") or (is_package and find_spec(f"{path}.{name}") is not None):
             raise AttributeError(name)  # The import system then imports the submodule.
-        return getattr(import_module(path), name)
+        return getattr(import_module(new_home), name)
 
     return attribute
 

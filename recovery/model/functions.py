@@ -24,9 +24,8 @@ from typing import (
     overload,
 )
 
-from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, with_unpacked_keywords
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, with_unpacked_keywords
 from recovery.model.encoding.comparison import Loss
 from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name
 from recovery.model.encoding.values import can_pass_as_it_is, plain_argument

@@ -446,18 +446,14 @@ class _Survey(Repository):
         if not any(status.asked for status in queues):
             return
         if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
-            task_ids = tuple(str(schedule.question) for schedule in asking[:EXAMPLES_MAX])
-            sentence = f"{_schedules(asking)} will skip every run until a question is answered"
-            command = suggested("show", task_ids[0][:12])
-            yield Concern(kinds.SCHEDULES_ASKING, len(asking), sentence, command, task_ids=task_ids)
+            questions = [schedule.question for schedule in asking]
+            yield _skipped_runs(kinds.SCHEDULES_ASKING, asking, questions, "a question is answered")
 
     def skipping_schedules(self) -> Iterator[Concern]:
         """Yield the schedules that skip runs because their last task is still open, but not waiting for an answer."""
         if skipping := [one for one in ScheduleRepository(self.unit).held_up(SKIPS_MIN) if one.question is None]:
-            task_ids = tuple(str(schedule.last_task_id) for schedule in skipping[:EXAMPLES_MAX])
-            sentence = f"{_schedules(skipping)} will skip every run until an earlier task has ended"
-            command = suggested("show", task_ids[0][:12])
-            yield Concern(kinds.SCHEDULES_SKIPPING, len(skipping), sentence, command, task_ids=task_ids)
+            last_tasks = [schedule.last_task_id for schedule in skipping]
+            yield _skipped_runs(kinds.SCHEDULES_SKIPPING, skipping, last_tasks, "an earlier task has ended")
 
     def is_large(self) -> bool:
         return self.workload.last_number - self.workload.first_number >= LARGE_TASKS
@@ -490,6 +486,13 @@ class _Survey(Repository):
             reason = sa.select(outbox.c.result).where(outbox.c.number == rows[0].number)
             error = json.loads(self.execute(reason).scalar() or "null")
         return _Rows(self._count(condition), tuple(row.task_id or "" for row in rows), error or "")
+
+
+def _skipped_runs(kind: str, schedules: Sequence[Schedule], obstacles: Sequence[str | None], until: str) -> Concern:
+    """Return the concern for schedules that skip their runs. `obstacles` has the task that each one waits for."""
+    task_ids = tuple(map(str, obstacles[:EXAMPLES_MAX]))
+    sentence = f"{_schedules(schedules)} will skip every run until {until}"
+    return Concern(kind, len(schedules), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)
 
 
 def _schedules(rows: Sequence[ScheduleTimeRow | Schedule]) -> str:

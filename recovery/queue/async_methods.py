@@ -7,7 +7,7 @@ from functools import wraps
 from operator import methodcaller
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from recovery.compat.deprecation import warn_of_settle, warns_like
+from recovery.compat.deprecation import warns_like
 from recovery.compat.methods import FormerQuiet
 from recovery.queue.methods import Methods
 
@@ -28,9 +28,6 @@ def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Aw
 
     @wraps(method)
     async def call(self: Awaiting, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        if "settle" in kwargs:  # Warn here: from its thread, the method cannot name the caller's line.
-            warn_of_settle(kwargs["settle"])
-            kwargs["settle"] = None
         # By name, because the queue of a service overrides the methods.
         result: R = await self._with_sync(methodcaller(method.__name__, *args, **kwargs))
         return result

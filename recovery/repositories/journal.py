@@ -6,9 +6,8 @@ import math
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from recovery.compat.paths import former_module
 from recovery.model import states
 from recovery.model.encoding.canonical import retried_task_id
 from recovery.model.messages import Task, Transition
@@ -216,7 +215,3 @@ def _resumed(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str
     before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
     goes_on = before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
     return states.RESUMED if goes_on else None
-
-
-if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
-    __getattr__ = former_module("recovery.repositories.entries")

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from recovery.compat.deprecation import warn_of_settle
-from recovery.compat.methods import FormerOutboxMethods
-from recovery.compat.paths import former_module
+from recovery.compat.deprecation import accepts_settle
 from recovery.model.encoding.canonical import NOTICE_PREFIX, REPLY_PREFIX
 from recovery.model.messages import (
     Actor,
@@ -22,18 +20,16 @@ from recovery.repositories.unit import Unit
 from recovery.repositories.workflows.notices import NoticeRepository
 
 
-class OutboxRepository(PublicRepository, FormerOutboxMethods):
+class OutboxRepository(PublicRepository):
     """Claims, settles and reads replies in your transaction. Nothing is durable until you commit."""
 
-    def claim_reply(
-        self, owner: str, recipients: Sequence[str] | None = None, *, settle: bool | None = None
-    ) -> Delivery | None:
+    @accepts_settle
+    def claim_reply(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
         """Claim the reply that has waited longest, or return None if no reply is claimable.
 
         `recipients` restricts the claim to replies for these names. It defaults to the `principal` setting, or to all
-        recipients if there is no principal. `settle` is deprecated and has no effect.
+        recipients if there is no principal.
         """
-        warn_of_settle(settle)
         return self._units.write(lambda unit: ReplyRepository(unit).claim(owner, recipients))
 
     def renew_reply(self, delivery: Delivery) -> Delivery:
@@ -93,7 +89,3 @@ class OutboxRepository(PublicRepository, FormerOutboxMethods):
     def recipients(self) -> list[str]:
         """List the recipients that have a reply ready for delivery."""
         return self._units.read(lambda unit: ReplyRepository(unit).recipients(), by_index=True)
-
-
-if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
-    __getattr__ = former_module("recovery.repositories.replies")

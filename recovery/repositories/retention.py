@@ -14,7 +14,7 @@ from recovery.repositories.early_deletion import EarlyDeletionRepository, KeptRo
 from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.endings import EndingRepository
-from recovery.repositories.tasks.leases import NOT_RESUMABLE, TaskLeases
+from recovery.repositories.tasks.locking import NOT_RESUMABLE, TaskLeases
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, first_fence, in_state, is_running
 

@@ -15,9 +15,8 @@ from recovery.model.suggestions import suggested
 from recovery.model.traces import untraced
 from recovery.operations.maintenance import delete_early, purge_briefly
 from recovery.queue import Queue, database_runtime
-from recovery.worker.background import background_thread
 from recovery.worker.cron import DeclaredSchedules
-from recovery.worker.loop import NO_ANSWER, logger
+from recovery.worker.loop import NO_ANSWER, background_thread, logger
 
 SWEEP_SECONDS: Final = 60.0
 PURGE_SECONDS_MAX: Final = 10.0

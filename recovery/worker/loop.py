@@ -169,3 +169,16 @@ def _after_fork_in_child() -> None:
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork_in_child)
+
+
+@contextmanager
+def background_thread(name: str, work: Callable[[threading.Event], object]) -> Iterator[None]:
+    """Run `work(has_ended)` in a thread. When the block ends, set that event, and wait for the thread."""
+    has_ended = threading.Event()
+    thread = threading.Thread(target=work, args=[has_ended], name=name, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()

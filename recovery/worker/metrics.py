@@ -21,10 +21,9 @@ from recovery.model.overview import KINDS
 from recovery.model.states import TASK_PARKED
 from recovery.model.traces import untraced
 from recovery.queue import Queue
-from recovery.worker.background import background_thread
 from recovery.worker.execution.attempt import Kind, Outcome
 from recovery.worker.execution.slots import Slots
-from recovery.worker.loop import PAUSE_SECONDS, logger
+from recovery.worker.loop import PAUSE_SECONDS, background_thread, logger
 from recovery.worker.pool.processes import write_lines
 
 BUCKETS_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600, 21_600)

@@ -20,14 +20,12 @@ from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
     By,
-    TablePrefix,
-    Url,
-    UrlOrService,
+    Database,
+    DatabaseOrService,
     Why,
     duration,
     explained,
     message_name,
-    opened,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, wrapped
@@ -75,8 +73,7 @@ def retry(
     why: Why = None,
     yes: Yes = False,
     dry_run: DryRun = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Retry tasks that did not succeed, oldest first.
@@ -87,7 +84,7 @@ def retry(
     if (task_id is None) == (wanted.state is None):
         raise typer.BadParameter("Name one task, or select tasks with --state.")
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if task_id is not None:
             story = explained(queue, task_id)
             task = (latest_retry(queue, story.task) or story).task
@@ -96,7 +93,7 @@ def retry(
             if has_warned:
                 ask_to_go_on(yes=yes)
         else:
-            if not (dry_run or is_service(url)):
+            if not (dry_run or is_service(database.url)):
                 queue.reconcile()  # Without a worker, nobody has ended the tasks that are overdue.
             names = retryable(queue, wanted)
             warn_before_retry(queue, names, from_start=from_start)
@@ -115,7 +112,7 @@ def retry(
                 yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}"
 
         # The service commits each retry by itself, and what is committed must be printed.
-        act(list(reversed(names)), run_again, 1 if is_service(url) else RETRY_BATCH)
+        act(list(reversed(names)), run_again, 1 if is_service(database.url) else RETRY_BATCH)
 
 
 def cancel(
@@ -127,8 +124,7 @@ def cancel(
     why: Why = None,
     yes: Yes = False,
     dry_run: DryRun = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Cancel open tasks, with their open calls and questions.
@@ -138,7 +134,7 @@ def cancel(
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
-    with opened(Queue, url, table_prefix) as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
+    with database.open() as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
         if task_id is not None:
             names = named(explained(queue, task_id).task, dry_run=dry_run)
         else:
@@ -170,8 +166,7 @@ def replay(
     why: Why = None,
     yes: Yes = False,
     dry_run: DryRun = False,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
     as_json: AsJson = False,
 ) -> None:
     """Redeliver dead replies and notices (dead letters).
@@ -181,7 +176,7 @@ def replay(
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Name one task, or select replies with --all or --to.")
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if task_id is not None:
             story = explained(queue, task_id)
             (named_id,) = named(story.task, dry_run=dry_run)

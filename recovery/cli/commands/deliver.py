@@ -16,7 +16,13 @@ from recovery.cli.command import Options
 from recovery.cli.commands.work import Once
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError, blaming
 from recovery.cli.input.targets import Target, checked_targets
-from recovery.cli.options import AsJson, Check, Schema, TablePrefix, UrlOrService, message_name, open_with_retry
+from recovery.cli.options import (
+    AsJson,
+    Check,
+    UrlOrService,
+    message_name,
+    open_with_retry,
+)
 from recovery.cli.output.terminal import reserve_output, wrapped
 from recovery.model.encoding.canonical import NOTICE_PREFIX, REPLY_PREFIX
 from recovery.model.encoding.display import one_line
@@ -108,8 +114,6 @@ class DeliverOptions(Options):
     once: Once = False
     check: Check = False
     url: UrlOrService
-    table_prefix: TablePrefix = ""
-    schema: Schema = None
     as_json: AsJson = False
 
     def run(self) -> int:

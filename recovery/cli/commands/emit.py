@@ -8,8 +8,13 @@ from typing import Annotated
 
 import typer
 
-from recovery import PayloadCollision, Queue, Unauthorized
-from recovery.cli.options import ID_CHARACTERS, AsJson, Sender, TablePrefix, UrlOrService, opened
+from recovery import PayloadCollision, Unauthorized
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    DatabaseOrService,
+    Sender,
+)
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.display import printable
 from recovery.model.encoding.parsing import parsed_json
@@ -23,19 +28,18 @@ def emit(
     to: Annotated[str, typer.Option(metavar="QUEUE", help="The queue whose tasks can wait for the event.")],
     principal: Sender = None,
     payload: Annotated[str, typer.Option(metavar="JSON", help="The JSON object passed to the waiting tasks.")] = "{}",
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Emit EVENT, and wake the tasks that are waiting for it.
 
     The event is stored, so a task that waits for it later continues immediately. Emitting it again has no effect.
     """
-    if principal is None and not is_service(url):
+    if principal is None and not is_service(database.url):
         raise typer.BadParameter("Name the sender with --as.")
     content = parsed_json(payload, "--payload")
     sender = {} if principal is None else {"principal": checked_text(principal, "--as")}
-    with opened(Queue, url, table_prefix, **sender) as queue:
+    with database.open(**sender) as queue:
         try:
             ack = queue.emit(name, content, to=to)
         except (PayloadCollision, Unauthorized) as refusal:

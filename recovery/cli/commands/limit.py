@@ -12,7 +12,7 @@ import typer
 from recovery import Queue, QueueLimit, QueueStatus
 from recovery.cli.command import Options
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
-from recovery.cli.options import AsJson, Schema, TablePrefix, UrlOrService, opened
+from recovery.cli.options import AsJson, UrlOrService, opened
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line
 from recovery.model.suggestions import suggested
@@ -38,8 +38,6 @@ class LimitOptions(Options):
     ] = False
     remove: Annotated[bool, typer.Option("--remove", help="Remove all limits of the queue.")] = False
     url: UrlOrService
-    table_prefix: TablePrefix = ""
-    schema: Schema = None
     as_json: AsJson = False
 
     def run(self) -> int:

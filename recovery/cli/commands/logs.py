@@ -15,12 +15,10 @@ from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
-    TablePrefix,
+    DatabaseOrService,
     TaskId,
-    UrlOrService,
     call_with_retry,
     explained,
-    opened,
 )
 from recovery.model.encoding.display import harmless, one_line
 from recovery.model.logs import Log, without_colours
@@ -38,8 +36,7 @@ def logs(
         bool, typer.Option("--follow", "-f", help="Keep printing new output until the task ends.")
     ] = False,
     exact: Annotated[bool, typer.Option("--exact", help="Print this task's log, even if it was retried.")] = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Print the most recent output of a task, or of its latest retry. Progress goes to standard error.
@@ -47,7 +44,7 @@ def logs(
     TASK is a task id, its first 8 or more characters, or a message id. With --follow, the exit code is 1 if the task
     did not succeed.
     """
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         story = explained(queue, task_id)
         story = story if exact else latest_retry(queue, story.task) or story
         printer = Printer(as_json=as_json)

@@ -13,7 +13,13 @@ import typer
 
 from recovery import Queue, Task, Unauthorized, WrongState
 from recovery.agents.programs.supervisor import MARK
-from recovery.cli.options import ID_CHARACTERS, AsJson, By, TablePrefix, UrlOrService, explained, opened
+from recovery.cli.options import (
+    ID_CHARACTERS,
+    AsJson,
+    By,
+    DatabaseOrService,
+    explained,
+)
 from recovery.cli.output.terminal import clock_time, error_text, quotation, wrapped
 from recovery.model.encoding.display import one_line, quoted_text
 from recovery.model.labels import requests_of
@@ -26,18 +32,18 @@ Person = Annotated[
 ]
 
 
-def questions(*, to: Person = None, url: UrlOrService, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def questions(*, to: Person = None, database: DatabaseOrService, as_json: AsJson = False) -> None:
     """List unanswered questions, oldest first.
 
     Lines that start with a vertical bar were written by the asker, which may be an agent.
     """
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         tasks = queue.questions(to)
         if as_json:
             for task in tasks:
                 print(json.dumps(asdict(task)))
         elif tasks:
-            print(described(queue, tasks, url))
+            print(described(queue, tasks, database.url))
         else:
             print("There are no open questions.", file=sys.stderr)
 
@@ -68,8 +74,7 @@ def answer(
         str | None, typer.Option(metavar="TEXT", help="A comment on the answer, which the task can read.")
     ] = None,
     by: By = None,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Answer a question, so that the task that asked it can continue.
@@ -79,16 +84,17 @@ def answer(
     """
     if MARK in os.environ:
         refuse("A program or agent that runs a task may not answer questions. The person asked must answer.")
-    if by is None and not is_service(url):
+    if by is None and not is_service(database.url):
         raise typer.BadParameter("Name the person who answers with --as NAME.")
-    with opened(Queue, url, table_prefix) as queue:
-        if is_service(url) and by not in (None, queue.settings.principal):
+    with database.open() as queue:
+        if is_service(database.url) and by not in (None, queue.settings.principal):
             refuse(f"This token belongs to {queue.settings.principal!r}. To answer as {by!r}, use that person's token.")
         task = explained(queue, task_id).task
         if not task.is_question:  # By now, a request could wait for another question than the one that was read.
             if asked := [one for one in queue.questions() if one.root == (task.root or task.task_id)]:
                 refuse(
-                    "This task is not a question. Its request has these open questions:", described(queue, asked, url)
+                    "This task is not a question. Its request has these open questions:",
+                    described(queue, asked, database.url),
                 )
             refuse(f"This task is not a question. Use an id from: {suggested('questions')}")
         try:

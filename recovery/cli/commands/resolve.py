@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Queue, Resolved, WrongState
+from recovery import Resolved, WrongState
 from recovery.cli.commands.actions import (
     DryRun,
     Lines,
@@ -29,20 +29,18 @@ from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
     By,
-    TablePrefix,
-    UrlOrService,
+    DatabaseOrService,
     Why,
     explained,
     message_name,
-    opened,
 )
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import NO_RESULT
 from recovery.model.states import CANCELLED, TASK_BAD_ENDS
 from recovery.model.suggestions import suggested
+from recovery.queue.resolve_warnings import warnings_of_result
 from recovery.queue.selection import to_retry
-from recovery.queue.settling import warnings_of_result
 
 Result = Annotated[
     str | None, typer.Option("--result", metavar="JSON", help="The result to record, such as '\"paid\"'.")
@@ -58,8 +56,7 @@ def resolve(
     why: Why = None,
     yes: Yes = False,
     dry_run: DryRun = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Resolve tasks that did not succeed: record a result, or close them.
@@ -77,7 +74,7 @@ def resolve(
             "--result applies to a single task. Name one, or omit --result to close all matching tasks."
         )
     value = _parsed(result)
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if task_id is not None:
             story = explained(queue, task_id)
             warnings = [] if result is None else warnings_of_result(queue, latest_retry(queue, story.task) or story)

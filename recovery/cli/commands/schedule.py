@@ -20,11 +20,9 @@ from recovery.cli.options import (
     BudgetUsd,
     By,
     Check,
+    Database,
     Keep,
-    Schema,
-    TablePrefix,
     Title,
-    Url,
     Why,
     duration,
     opened,
@@ -106,9 +104,6 @@ class ScheduleOptions(Options):
     keep: Keep = None
     replace: Replace = False
     check: Check = False
-    url: Url
-    table_prefix: TablePrefix = ""
-    schema: Schema = None
     as_json: AsJson = False
 
     def run(self) -> int:
@@ -172,9 +167,9 @@ def payload_of(text: str | None, payload: str | None) -> Any:
 
 
 @schedules.command("list", cls=DatabaseCommand)
-def list_schedules(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def list_schedules(*, database: Database, as_json: AsJson = False) -> None:
     """List the schedules, with their next and skipped times."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if as_json:
             sys.stdout.writelines(f"{json.dumps(asdict(schedule))}\n" for schedule in queue.schedules())
         else:
@@ -223,25 +218,25 @@ def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tu
 
 
 @schedules.command(cls=DatabaseCommand)
-def pause(*, name: Name, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:
+def pause(*, name: Name, by: By = None, why: Why = None, database: Database) -> None:
     """Stop the schedule NAME from sending tasks. Its open tasks continue."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         _require(queue.pause_schedule(name, by, why), name)
     print(f"paused  {name!r}  To resume: {suggested('schedule unpause', name)}")
 
 
 @schedules.command(cls=DatabaseCommand)
-def unpause(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
+def unpause(*, name: Name, database: Database) -> None:
     """Resume the schedule NAME, starting at its next scheduled time."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         _require(queue.unpause_schedule(name), name)
     print(f"unpaused  {name!r}")
 
 
 @schedules.command(cls=DatabaseCommand)
-def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
+def remove(*, name: Name, database: Database) -> None:
     """Delete the schedule NAME. Its tasks are kept."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         _require(queue.remove_schedule(name), name)
     print(f"removed  {name!r}")
 

@@ -31,14 +31,12 @@ from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
     BudgetUsd,
+    DatabaseOrService,
     Keep,
     Sender,
-    TablePrefix,
     Title,
-    UrlOrService,
     duration,
     explained,
-    opened,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, print_error
@@ -142,8 +140,7 @@ def send(
     payload: Payload = None,
     attachments: Attachments = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait for the result, and print it.")] = False,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Send TEXT as a task, or send the messages in FILE. With no arguments, or when FILE is -, read standard input.
@@ -158,7 +155,7 @@ def send(
     The command stops at the first message that is refused. The messages before it are stored. You can send the whole
     file again: a message with a message_id is not stored twice.
     """
-    if principal is None and not is_service(url):
+    if principal is None and not is_service(database.url):
         raise typer.BadParameter("Name the sender with --as.")
     for flags, values in {
         "--delay or --run-at": (delay, run_at),
@@ -174,7 +171,7 @@ def send(
     source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
     own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
-    with opened(Queue, url, table_prefix, **own, **chosen(attempts_max=attempts_max)) as queue:
+    with database.open(**own, **chosen(attempts_max=attempts_max)) as queue:
         sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait, options=options)
         if continued is not None:
             sending.continue_task(continued, source)

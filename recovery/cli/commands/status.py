@@ -13,7 +13,7 @@ import typer
 
 from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
-from recovery.cli.options import AsJson, By, TablePrefix, Url, Why, duration, opened, shown
+from recovery.cli.options import AsJson, By, Database, Why, duration, shown
 from recovery.cli.output.terminal import clock_time, cut, table, table_with_notes, wrapped
 from recovery.model.durations import ago, span
 from recovery.model.encoding.display import one_line, printable
@@ -37,13 +37,13 @@ Totals = Annotated[
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", hidden=True)]
 
 
-def status(*, totals: Totals = None, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def status(*, totals: Totals = None, database: Database, as_json: AsJson = False) -> None:
     """Show waiting and running tasks, workers, and what needs attention."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if as_json:
             print(json.dumps(facts(queue, totals=totals is not False)))
         else:
-            print("\n".join([printable(f"Database  {shown(url)}"), "", *overview(queue, totals=totals)]))
+            print("\n".join([printable(f"Database  {shown(database.url)}"), "", *overview(queue, totals=totals)]))
 
 
 def watch(
@@ -51,15 +51,14 @@ def watch(
     every: Annotated[
         float, typer.Option("--every", metavar="TIME", parser=duration(0.1, 86_400), help="The refresh interval.")
     ] = 2.0,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
 ) -> None:
     """Show the output of `status`, and keep it up to date. Press Ctrl-C to exit."""
     clear = "\x1b[H\x1b[2J" if sys.stdout.isatty() else ""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         try:
             while True:
-                lines = [cut(f"{time.strftime('%H:%M:%S')}  {shown(url)}"), "", *overview(queue)]
+                lines = [cut(f"{time.strftime('%H:%M:%S')}  {shown(database.url)}"), "", *overview(queue)]
                 print(clear + "\n".join(lines), flush=True)
                 time.sleep(every)
         except KeyboardInterrupt:
@@ -178,20 +177,20 @@ def running_label(task: Task, now: float) -> str:
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 
-def pause(*, name: QueueName, by: By = None, why: Why = None, url: Url, table_prefix: TablePrefix = "") -> None:
+def pause(*, name: QueueName, by: By = None, why: Why = None, database: Database) -> None:
     """Stop workers from claiming tasks from QUEUE. Running tasks continue."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         queue.pause(name, by, why)
         if not queue.has_open([name]) and not any(name in worker.queues for worker in queue.workers()):
             print(f"Warning: {name!r} has no open task and no worker. Check its spelling.", file=sys.stderr)
     print(f"paused  {name!r}  To resume: {suggested('unpause', name)}")
 
 
-def unpause(*, name: QueueName, by: By = None, url: Url, table_prefix: TablePrefix = "") -> None:
+def unpause(*, name: QueueName, by: By = None, database: Database) -> None:
     """Let workers claim tasks from QUEUE again.
 
     This also ends the pauses that workers have begun by themselves, and frees the tasks that they have put off.
     """
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         was_paused = queue.unpause(name, by)
     print(f"unpaused  {name!r}" if was_paused else f"{name!r} was not paused.")

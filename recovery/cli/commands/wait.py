@@ -18,12 +18,10 @@ from recovery import (
 from recovery.cli.options import (
     ID_CHARACTERS,
     AsJson,
-    TablePrefix,
-    UrlOrService,
+    DatabaseOrService,
     call_with_retry,
     duration,
     explained,
-    opened,
 )
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.conversion import result_as_text
@@ -115,8 +113,7 @@ def wait(
         typer.Option("--queue", metavar="NAME", help="Instead, wait until this queue has a claimable task."),
     ] = None,
     timeout: Timeout = WEEK_SECONDS,
-    url: UrlOrService,
-    table_prefix: TablePrefix = "",
+    database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
     """Wait until a task ends, and print its result.
@@ -126,7 +123,7 @@ def wait(
     """
     if (task_id is None) == (queue_name is None):
         raise typer.BadParameter("Name a task, or a queue with --queue.")
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         try:
             if task_id is None:
                 count = wait_for_work(queue, queue_name or "", timeout)

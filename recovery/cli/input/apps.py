@@ -25,7 +25,15 @@ from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
 from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_code_of
 from recovery.storage.log import warn_once
-from recovery.storage.settings import SCHEMA_VARIABLE, SECRET_VARIABLES, Settings, data_folder, hide_urls, is_service
+from recovery.storage.settings import (
+    SCHEMA_VARIABLE,
+    SECRET_VARIABLES,
+    Settings,
+    data_folder,
+    hide_urls,
+    is_service,
+    url_in_environment,
+)
 from recovery.storage.urls import database_of, read_url
 from recovery.worker.loop import logger
 from recovery.worker.pool.processes import Job, Note, Processes
@@ -77,7 +85,7 @@ class ServedApp:
         self._note = Note(PLACE_BYTES)
         self._app: App | None = None
         self._place: Place | None = None
-        self._shell_url = os.environ.get("RECOVERY_URL", "").strip()
+        self._shell_url = url_in_environment()
         self._must_compare = False
         self._session_urls: list[str] = []
         self.sending_url: str | None = None
@@ -178,7 +186,7 @@ class ServedApp:
         file = data_folder() / "recovery.db"
         # Like `load_dotenv`, prefer the shell's variable, if a flag has kept it from the import.
         hidden_url = "" if self._shell_url == self._flags.url else self._shell_url
-        return hidden_url or loaded_url() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
+        return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
         """If one of the App's engines has this URL, connect as it does. Raises Misconfigured for a weaker URL."""
@@ -226,7 +234,8 @@ class ServedApp:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:
             url = self.sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)[0]))
-        url = url or next(iter(self._session_urls), None) or loaded_url() or self._flags.url
+        # The user's code may have set RECOVERY_URL since `hide_urls`, as with `load_dotenv()`.
+        url = url or next(iter(self._session_urls), None) or url_in_environment() or self._flags.url
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
         flags = {name: value for name, value in self._flags.settings.items() if value not in (None, "")}
@@ -288,11 +297,6 @@ def settings_for_options(place: Place) -> dict[str, Any]:
     if "retention_seconds" in options:
         options["days"] = settings.retention_seconds / DAY_SECONDS
     return options
-
-
-def loaded_url() -> str:
-    """Return the RECOVERY_URL that the user's code has set since `hide_urls`, as with `load_dotenv()`, if any."""
-    return os.environ.get("RECOVERY_URL", "").strip()
 
 
 def load_app(name: str) -> App:

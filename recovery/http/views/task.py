@@ -19,7 +19,7 @@ from recovery.model.encoding.parsing import parsed_json
 from recovery.model.messages import Access, Task
 from recovery.model.states import ASKED, DEAD, DONE, HOP_LIMIT, TASK_ENDED, TASK_OPEN
 from recovery.model.validation import checked_comment
-from recovery.queue.settling import warnings_of_result
+from recovery.queue.resolve_warnings import warnings_of_result
 
 CHAIN_MAX: Final = 1_000
 

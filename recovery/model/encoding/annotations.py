@@ -283,3 +283,12 @@ def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
     if all(new is old for new, old in zip(converted, arguments, strict=True)):
         return kind
     return reduce(or_, converted) if origin is UnionType else origin[converted if len(converted) > 1 else converted[0]]
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like `inspect.signature`, which from Python 3.14 fails for a type that only a type checker imports."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)

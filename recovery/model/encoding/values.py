@@ -12,9 +12,8 @@ from contextlib import suppress
 from types import UnionType
 from typing import Any, Union, get_args, get_origin
 
-from recovery.compat.signatures import signature_of
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, type_name
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, type_name
 from recovery.model.encoding.comparison import Change, changes, first_difference, located
 from recovery.model.encoding.conversion import Conversion, LooseConversion
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json

@@ -34,7 +34,7 @@ from recovery.repositories.tasks.claimable import (
     tasks_in_time,
 )
 from recovery.repositories.tasks.endings import EndingRepository
-from recovery.repositories.tasks.leases import checked_resumable
+from recovery.repositories.tasks.locking import checked_resumable
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.queries import (
     UNREADABLE,

@@ -17,7 +17,7 @@ from recovery.model.suggestions import suggested
 from recovery.repositories.base import Repository
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import StoredTaskRow
-from recovery.repositories.tasks.leases import TaskLeases
+from recovery.repositories.tasks.locking import TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.queries import as_task
 from recovery.repositories.unit import Unit

@@ -26,7 +26,7 @@ from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.short_paths import End, ShortPaths, are_different, may_end
 from recovery.repositories.tasks.callers import CallerRepository
-from recovery.repositories.tasks.leases import NOT_RESUMABLE, UNKNOWN_TASK, TaskLeases
+from recovery.repositories.tasks.locking import NOT_RESUMABLE, UNKNOWN_TASK, TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository
 from recovery.repositories.unit import Unit

@@ -18,7 +18,7 @@ from recovery.repositories.entries import RETRY, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
-from recovery.repositories.tasks.leases import TaskLeases
+from recovery.repositories.tasks.locking import TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.retry_plans import RetryPlan, RetryPlanRepository
 from recovery.repositories.unit import Unit

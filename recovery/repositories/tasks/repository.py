@@ -7,8 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from recovery.compat.deprecation import warn_of_settle
-from recovery.compat.methods import FormerTaskMethods
+from recovery.compat.deprecation import accepts_settle
 from recovery.errors import InvalidEnvelope, RecoveryError
 from recovery.model import states
 from recovery.model.filters import TaskFilter
@@ -41,27 +40,25 @@ from recovery.repositories.workflows.events import EventRepository
 from recovery.repositories.workflows.questions import QuestionRepository
 
 
-class TaskRepository(PublicRepository, FormerTaskMethods):
+class TaskRepository(PublicRepository):
     """Claims, ends and reads tasks in your transaction. Ending a task also stores its reply.
 
     Nothing is durable until you commit. Until then, the rows that a call has changed stay locked. On SQLite, even a
     claim that finds nothing keeps the write lock, so commit after every claim.
     """
 
-    def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool | None = None) -> Claim | None:
+    @accepts_settle
+    def claim(self, owner: str, queues: Sequence[str] = DEFAULT_QUEUES) -> Claim | None:
         """Claim the next task in these queues, or return None if no task is claimable.
 
-        `owner` is the worker's name. `settle` is deprecated and has no effect.
+        `owner` is the worker's name.
         """
-        warn_of_settle(settle)
         claims = self._units.write(lambda unit: ClaimRepository(unit).claim_batch(owner, 1, queues))
         return claims[0] if claims else None
 
-    def claim_batch(
-        self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, settle: bool | None = None
-    ) -> list[Claim]:
-        """Claim up to `limit` tasks at once. `settle` is deprecated and has no effect."""
-        warn_of_settle(settle)
+    @accepts_settle
+    def claim_batch(self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES) -> list[Claim]:
+        """Claim up to `limit` tasks at once."""
         return self._units.write(lambda unit: ClaimRepository(unit).claim_batch(owner, limit, queues))
 
     def renew(self, claim: Claim) -> Claim:

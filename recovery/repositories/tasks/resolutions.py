@@ -14,7 +14,7 @@ from recovery.repositories.base import Repository
 from recovery.repositories.entries import RESOLVE, RETRY, JournalEntryRepository
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import NamedTaskRow, StoredTaskRow
-from recovery.repositories.tasks.leases import TaskLeases
+from recovery.repositories.tasks.locking import TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.retries import RetryRepository
 from recovery.repositories.tasks.retry_plans import RetryPlanRepository, has_ended_badly

@@ -15,7 +15,7 @@ from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, JournalEntryRepository, Kind, comment_of
 from recovery.repositories.rows import StoredTaskRow, TaskRow
 from recovery.repositories.tasks.endings import EndingRepository
-from recovery.repositories.tasks.leases import NOT_RESUMABLE, checked_resumable
+from recovery.repositories.tasks.locking import NOT_RESUMABLE, checked_resumable
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository
 from recovery.repositories.unit import Unit

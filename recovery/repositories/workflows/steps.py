@@ -20,7 +20,7 @@ from recovery.repositories.entries import TASK, EntryRow, JournalEntryRepository
 from recovery.repositories.leases import fenced, state_columns, with_time
 from recovery.repositories.rows import NamedTaskRow, TaskRow
 from recovery.repositories.tasks.budgets import BudgetRepository
-from recovery.repositories.tasks.leases import UNKNOWN_TASK, TaskLeases, checked_resumable, resume_refusal_reason
+from recovery.repositories.tasks.locking import UNKNOWN_TASK, TaskLeases, checked_resumable, resume_refusal_reason
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.storage.schema import WARNING, Tables
 

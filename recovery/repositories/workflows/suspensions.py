@@ -20,7 +20,7 @@ from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.endings import EndingRepository
-from recovery.repositories.tasks.leases import NOT_RESUMABLE
+from recovery.repositories.tasks.locking import NOT_RESUMABLE
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.tasks.new_retries import NewRetryRepository, Retry
 from recovery.repositories.unit import Unit

@@ -8,9 +8,8 @@ from typing import Any, get_origin
 
 from recovery import handlers
 from recovery.app import Route
-from recovery.compat.signatures import signature_of
 from recovery.errors import Misconfigured
-from recovery.model.encoding.annotations import MismatchError, Reader, evaluated
+from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of
 from recovery.model.messages import Claim, Duration, as_seconds
 from recovery.model.workflows.approvals import Guard
 

@@ -9,10 +9,10 @@ from typing import Final, TypeVar
 
 from recovery import handlers
 from recovery.app import FunctionRoutes, Route
-from recovery.compat.handlers import update_in_place
 from recovery.errors import Fenced, Misconfigured, RecoveryError
 from recovery.model import states
 from recovery.model.exchange import LOCKED, Action, Exchange, Update, Updated
+from recovery.model.frozen import set_fields
 from recovery.model.messages import Duration
 from recovery.model.workflows.approvals import Guard
 from recovery.queue import Queue
@@ -110,7 +110,7 @@ def _store_own_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
         return Ending(Kind.LOST, None, answer.reason)
     attempt.renew(max(answer.fence, attempt.claim.fence), answer.lease_until, attempt.renewed_at)
     for claim in (attempt.handlers_claim, attempt.claim):
-        update_in_place(claim, max_attempts=own)
+        set_fields(claim, max_attempts=own)
     if attempt.claim.attempt > own:  # A worker of an earlier release has used them up.
         return endings.failed(attempt.claim, states.ATTEMPTS_EXHAUSTED, states.ATTEMPTS_EXHAUSTED, retryable=False)
     return None
@@ -125,7 +125,7 @@ def _ending_without_approval(queue: Queue, attempt: Attempt, guard: Guard) -> En
     if decision is None or attempt.interruption is not None:
         return endings.released(attempt.claim, began=False)
     for claim in (attempt.handlers_claim, attempt.claim):
-        update_in_place(claim, approval=decision.approval)
+        set_fields(claim, approval=decision.approval)
     return None
 
 

@@ -36,8 +36,7 @@ from recovery.worker.execution.state import log_outcomes
 from recovery.worker.loop import NO_ANSWER, logger
 from recovery.worker.pool import reloading
 from recovery.worker.pool.ledger import LEDGER_BYTES, Ledger, endings_after_death
-from recovery.worker.pool.leftovers import kill_programs
-from recovery.worker.pool.processes import REPLACE, Job, Note, Processes
+from recovery.worker.pool.processes import REPLACE, Job, Note, Processes, kill_programs
 from recovery.worker.worker import GEVENT_REMEDY, Worker, call_failure_hooks
 
 R = TypeVar("R")

@@ -18,9 +18,10 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, NoReturn
 
 from recovery.errors import Misconfigured, RecoveryError
@@ -277,3 +278,27 @@ def _die_with_parent(read_end: int) -> None:
     """Wait until the parent's end of the pipe is closed. Nobody writes to it."""
     os.read(read_end, 1)
     os.killpg(0, signal.SIGKILL)
+
+
+def kill_programs(age_seconds_max: float) -> bool:
+    """Kill the younger processes of this one's group, which also has those whose parent has ended.
+
+    Return whether there were any. Without /proc, that cannot be told, so the answer is yes.
+    """
+    if not Path("/proc/self/stat").exists():
+        return True
+    programs = list(_started_since(time.clock_gettime(time.CLOCK_BOOTTIME) - age_seconds_max))
+    for process_id in programs:
+        with suppress(OSError):
+            os.kill(process_id, signal.SIGKILL)
+    return bool(programs)
+
+
+def _started_since(boot_seconds: float) -> Iterator[int]:
+    first_tick = boot_seconds * os.sysconf("SC_CLK_TCK") - 1
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            state, _parent, group, *others = file.read_bytes().rpartition(b")")[2].split()
+            is_ours = int(group) == os.getpgrp() and int(file.parent.name) != os.getpid()
+            if is_ours and state != b"Z" and int(others[16]) >= first_tick:
+                yield int(file.parent.name)

@@ -13,7 +13,7 @@ import recovery
 from recovery import Queue
 from recovery.cli.commands.maintenance.doctor import doctor as doctor  # Earlier releases had it here.
 from recovery.cli.commands.service.tokens import token_lines
-from recovery.cli.options import AsJson, TablePrefix, Url, duration, opened, shown
+from recovery.cli.options import AsJson, Database, duration, shown
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import printable
@@ -36,19 +36,18 @@ def migrate(
     from_revision: Annotated[
         str | None, typer.Option("--from", metavar="REVISION", help="With --sql: the revision to upgrade from.")
     ] = None,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
     as_json: AsJson = False,
 ) -> None:
     """Create the tables, or upgrade them to this release."""
     if from_revision is not None and not sql:
         raise typer.BadParameter("--from needs --sql. An upgrade detects the revision automatically.")
     if sql:
-        statements = migration_sql(url, table_prefix=table_prefix, from_revision=from_revision)
+        statements = migration_sql(database.url, table_prefix=database.table_prefix, from_revision=from_revision)
         print(json.dumps({"sql": statements}) if as_json else statements)
         return
-    revision = recovery.migrate(url, table_prefix=table_prefix, report=_progress)
-    print(json.dumps({"revision": revision}) if as_json else f"{shown(url)} is ready.")
+    revision = recovery.migrate(database.url, table_prefix=database.table_prefix, report=_progress)
+    print(json.dumps({"revision": revision}) if as_json else f"{shown(database.url)} is ready.")
 
 
 def purge(
@@ -62,8 +61,7 @@ def purge(
             help="Delete tasks that ended more than this many days ago. The minimum is 3.",
         ),
     ] = RETENTION_SECONDS / DAY_SECONDS,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
     as_json: AsJson = False,
 ) -> None:
     """Delete old tasks, with their messages and replies.
@@ -71,36 +69,36 @@ def purge(
     `recovery work` does this every minute, according to its --retention. To leave the database available to others,
     purging pauses half of the time while it has a backlog, and most of the time once it has caught up.
     """
-    with opened(Queue, url, table_prefix, retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
+    with database.open(retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
         deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))
     print(json.dumps({"deleted": deleted}) if as_json else f"{deleted} tasks deleted.")
 
 
-def backup(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
+def backup(*, file: File, database: Database) -> None:
     """Copy a SQLite database to FILE while it is in use. This works with a database of any release."""
-    maintenance.backup_any_release(url, file, table_prefix)
-    print(f"{shown(url)} was copied to {printable(str(file))}.")
+    maintenance.backup_any_release(database.url, file, database.table_prefix)
+    print(f"{shown(database.url)} was copied to {printable(str(file))}.")
 
 
-def restore(*, file: File, url: Url, table_prefix: TablePrefix = "") -> None:
+def restore(*, file: File, database: Database) -> None:
     """Replace a SQLite database with the backup in FILE.
 
     First stop everything that uses the database. Tasks that were running at the time of the backup become claimable
     again.
     """
-    recovery.restore(url, file, table_prefix=table_prefix, report=_progress)
-    print(f"{shown(url)} was restored from {printable(str(file))}.")
-    with opened(Queue, url, table_prefix) as queue:
+    recovery.restore(database.url, file, table_prefix=database.table_prefix, report=_progress)
+    print(f"{shown(database.url)} was restored from {printable(str(file))}.")
+    with database.open() as queue:
         _report_what_is_back(queue)
 
 
-def restored(*, url: Url, table_prefix: TablePrefix = "") -> None:
+def restored(*, database: Database) -> None:
     """Run this after you restore a PostgreSQL database from a backup, before any worker starts.
 
     Tasks that were running at the time of the backup become claimable again. Workers can no longer store anything with
     a claim from before the restore.
     """
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         queue.restored()
         print("Every claim from before the restore is invalid now. You can start the workers.")
         _report_what_is_back(queue)

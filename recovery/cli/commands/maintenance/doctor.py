@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from recovery import Queue, RecoveryError, handlers
-from recovery.cli.options import ID_CHARACTERS, AsJson, TablePrefix, Url, opened
+from recovery.cli.options import ID_CHARACTERS, AsJson, Database
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line, quoted_text
@@ -43,8 +43,7 @@ def doctor(
     app: AppName = None,
     handler: HandlerName = None,
     queues: Queues = None,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
     as_json: AsJson = False,
 ) -> None:
     """Diagnose problems with the database, and suggest how to fix them.
@@ -58,7 +57,7 @@ def doctor(
     if (app and handler) or (queues and not (app or handler)):
         raise typer.BadParameter("Name the code with either --app or --handler. --queue needs one of them.")
     try:
-        with opened(Queue, url, table_prefix, **({"principal": "recovery doctor"} if app or handler else {})) as queue:
+        with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
             findings = list(_rehearsed(queue, app, handler, queues)) if app or handler else queue.doctor()
     except RecoveryError as error:
         findings = [Finding("error", str(error), "")]

@@ -17,9 +17,6 @@ from recovery.cli.input.limits import AttemptsMax, ChainTasksMax, MaxHops, Reten
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import (
     Check,
-    Schema,
-    TablePrefix,
-    Url,
     duration,
     open_with_retry,
     shown,
@@ -64,9 +61,6 @@ class ServeOptions(Options):
     retention_seconds: Retention = None
     link_for: Annotated[str | None, typer.Option(hidden=True)] = None
     check: Check = False
-    url: Url
-    table_prefix: TablePrefix = ""
-    schema: Schema = None
 
     def run(self) -> int:
         hide_urls(self.url)

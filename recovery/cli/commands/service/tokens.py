@@ -9,9 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
-from recovery import Access, Queue
+from recovery import Access
 from recovery.cli.command import SchemaCommand
-from recovery.cli.options import AsJson, Rate, TablePrefix, Url, duration, opened
+from recovery.cli.options import AsJson, Database, Rate, duration
 from recovery.cli.output.terminal import clock_time, table
 
 Names = Annotated[list[str] | None, typer.Option(metavar="QUEUE", help="Can be repeated.")]
@@ -41,8 +41,7 @@ def create(
         ),
     ] = None,
     rate: Rate = None,
-    url: Url,
-    table_prefix: TablePrefix = "",
+    database: Database,
 ) -> None:
     """Create a token for NAME, and print it.
 
@@ -52,14 +51,14 @@ def create(
     if not (send or work or operate or answer):
         raise typer.BadParameter("Give the token a permission: --send QUEUE, --work QUEUE, --answer or --operate.")
     rights: dict[str, Any] = {"sends_to": send or (), "works_on": work or (), "answers": answer, "rate": rate}
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         print(queue.create_token(name, operates=operate, expires_in=expires, **rights))
 
 
 @tokens.command("list", cls=SchemaCommand)
-def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def list_tokens(*, database: Database, as_json: AsJson = False) -> None:
     """List the tokens, with their names and permissions."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         accesses = queue.tokens()
     if as_json:
         for access in accesses:
@@ -69,11 +68,9 @@ def list_tokens(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = F
 
 
 @tokens.command(cls=SchemaCommand)
-def revoke(
-    *, name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)], url: Url, table_prefix: TablePrefix = ""
-) -> None:
+def revoke(*, name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)], database: Database) -> None:
     """Revoke all tokens of NAME within a second. To revoke just one, give its TOKEN from `recovery token list`."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         count = queue.revoke_tokens(name)
     print(f"{count} {'token' if count == 1 else 'tokens'} revoked.")
     raise typer.Exit(int(count == 0))

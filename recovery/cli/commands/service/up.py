@@ -22,14 +22,13 @@ from recovery.cli.options import (
     app_in_environment,
     database_only,
     in_schema,
-    is_url_in_environment,
     note_local_file,
 )
 from recovery.cli.up.file import enter_team
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
 from recovery.errors import Misconfigured
-from recovery.storage.settings import LEASE_SECONDS, url_or_default
+from recovery.storage.settings import LEASE_SECONDS, url_in_environment, url_or_default
 
 WORK_LIMITS = ("chain_tasks_max", "max_hops", "attempts_max", "retention_seconds")
 """The settings that the service takes over from its workers."""
@@ -86,7 +85,7 @@ def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
     """Return the service with the database and the settings of the workers' App, if they have one."""
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
-    is_url_named = context.params["url"] is not None or is_url_in_environment()
+    is_url_named = context.params["url"] is not None or bool(url_in_environment())
     default_name = None if context.params["url"] else app_in_environment()
     if name := (names[0] if names else default_name):
         try:

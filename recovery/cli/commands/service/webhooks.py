@@ -14,7 +14,14 @@ from recovery import Queue, Webhook
 from recovery.cli.command import DatabaseCommand, Options, OptionsCommand
 from recovery.cli.input.files import read_secret
 from recovery.cli.input.mistakes import Mistakes, OptionError
-from recovery.cli.options import AsJson, BudgetUsd, Rate, Schema, TablePrefix, Url, duration, opened
+from recovery.cli.options import (
+    AsJson,
+    BudgetUsd,
+    Database,
+    Rate,
+    duration,
+    opened,
+)
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
 from recovery.model.durations import ago
@@ -98,9 +105,6 @@ class WebhookOptions(Options):
     expires_in: ExpiresIn = None
     secret_file: SecretFile = None
     replace: Replace = False
-    url: Url
-    table_prefix: TablePrefix = ""
-    schema: Schema = None
     as_json: AsJson = False
 
     def run(self) -> int:
@@ -151,9 +155,9 @@ class WebhookOptions(Options):
 
 
 @webhooks.command("list", cls=DatabaseCommand)
-def list_webhooks(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson = False) -> None:
+def list_webhooks(*, database: Database, as_json: AsJson = False) -> None:
     """List the webhooks, and the deliveries that they refused."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         listed = queue.webhooks()
     if as_json:
         for webhook in listed:
@@ -180,9 +184,9 @@ def list_webhooks(*, url: Url, table_prefix: TablePrefix = "", as_json: AsJson =
 
 
 @webhooks.command(cls=DatabaseCommand)
-def remove(*, name: Name, url: Url, table_prefix: TablePrefix = "") -> None:
+def remove(*, name: Name, database: Database) -> None:
     """Remove the webhook NAME. Its tasks are kept."""
-    with opened(Queue, url, table_prefix) as queue:
+    with database.open() as queue:
         if not queue.remove_webhook(name):
             print_error(f"There is no webhook {name!r}. See: {suggested('webhook list')}")
             raise typer.Exit(1)

@@ -1,8 +1,1 @@
 """What is special to PostgreSQL: its connections, notifications and locks."""
-
-from typing import TYPE_CHECKING
-
-from recovery.compat.paths import former_module
-
-if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
-    __getattr__ = former_module("recovery.storage.backends.postgresql.backend")

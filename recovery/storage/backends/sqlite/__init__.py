@@ -1,8 +1,1 @@
 """What is special to SQLite: its file, its locks and its drivers."""
-
-from typing import TYPE_CHECKING
-
-from recovery.compat.paths import former_module
-
-if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
-    __getattr__ = former_module("recovery.storage.backends.sqlite.backend")
