@@ -273,7 +273,8 @@ class App:
         """
         if not is_text_key(queue):
             raise Misconfigured('A handler needs a queue name of 1 to 128 bytes: @app.handler("mail")')
-        queue, waits = str(queue), _as_backoff(backoff)
+        queue = str(queue)
+        waits = _as_backoff(backoff)
 
         def register(function: F) -> F:
             self._check_is_free(queue)

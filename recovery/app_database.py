@@ -85,7 +85,8 @@ class AppDatabase:
         self._other_factories: set[SessionFactory] = set()
         """Those that are known to have an engine with another URL."""
         self.url = None if url is None else read_url(url_or_default(url))
-        self.settings, self._session = settings, session
+        self.settings = settings
+        self._session = session
         self._by_url: dict[object, Queue] = {}
         self._by_engine: weakref.WeakKeyDictionary[sa.Dialect, Queue] = weakref.WeakKeyDictionary()
         self._schemas: weakref.WeakKeyDictionary[Transactions, dict[sa.URL, set[str | None]]]

@@ -138,7 +138,10 @@ class CallFailed(RecoveryError):
     ) -> None:
         self.summary = f"{subject} {state}" + ("" if step is None else f" in step {step}")
         super().__init__(f"{self.summary} (task {task_id[:12]}).")
-        self.task_id, self.state, self.reason, self.step = task_id, state, reason, step
+        self.task_id = task_id
+        self.state = state
+        self.reason = reason
+        self.step = step
 
 
 class BatchFailed(RecoveryError):

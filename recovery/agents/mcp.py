@@ -63,7 +63,9 @@ class Session:
     """One agent's connection to the queue: the task in its hands, and what it has sent."""
 
     def __init__(self, queue: AsyncQueue, role: Role) -> None:
-        self._queue, self._role, self._principal = queue, role, queue.settings.principal or "nobody"
+        self._queue = queue
+        self._role = role
+        self._principal = queue.settings.principal or "nobody"
         self.settings = queue.settings
         self._owner: str
         self._file: TextIO
@@ -106,7 +108,8 @@ class Session:
 
     async def next_task(self, wait_seconds: int) -> dict[str, Any]:
         """Return the task in hand, or claim the next one. A call that is cancelled gives back what it has claimed."""
-        until, alarm = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX), AsyncAlarm()
+        until = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX)
+        alarm = AsyncAlarm()
         queues = [self._role.takes_from or ""]
         try:
             with sync_queue(self._queue).runtime.watch_tasks(queues, alarm.wake) if wait_seconds > 0 else nullcontext():
@@ -186,7 +189,8 @@ class Session:
         """Send a task. While one is in hand, the same words to the same queue are one message."""
         if to not in self._role.sends_to:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
-        payload, title = prompt_payload(prompt, data), as_title(title or "")
+        payload = prompt_payload(prompt, data)
+        title = as_title(title or "")
         parent = self._parent()
         first_id = task_id(parent.sender, parent.message_id) if parent else None  # The same for all its retries.
         words = canonical_json([first_id, to, payload, key])
@@ -198,10 +202,12 @@ class Session:
         while True:
             try:
                 ack = await self._queue.send(to, payload, message_id=message_id, parent=self._parent(), title=title)
-                sent_id, is_duplicate = ack.task_id, ack.duplicate
+                sent_id = ack.task_id
+                is_duplicate = ack.duplicate
                 break
             except PayloadCollision:  # The id stands for the words, so only the parent differs: this is a retry.
-                sent_id, is_duplicate = task_id(self._principal, str(message_id)), True
+                sent_id = task_id(self._principal, str(message_id))
+                is_duplicate = True
                 break
             except Fenced:
                 if refused is None or time.monotonic() > until:

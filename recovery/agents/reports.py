@@ -134,7 +134,8 @@ def saved_cost_of_claude(session: str) -> float | None:
 
 def read_codex(log: Sequence[Event]) -> Report:
     """The answer is in one event, the end of the turn in another."""
-    end, session = _last(log, "turn.completed", "turn.failed"), _session(log, "thread_id")
+    end = _last(log, "turn.completed", "turn.failed")
+    session = _session(log, "thread_id")
     if end.get("type") != "turn.completed":
         began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
         began |= not end and bool(_last(log, "turn.started"))  # It reports a command only after that has started.
@@ -147,8 +148,10 @@ def read_codex(log: Sequence[Event]) -> Report:
 
 def read_codex_server(log: Sequence[Event]) -> Report:
     """The events are those of `codex_client`. Its `turn.failed` has the status, and the server's own error."""
-    report, end = read_codex(log), _last(log, "turn.failed")
-    ending, info = _text(end.get("status")), _object(end.get("error")).get("codexErrorInfo")
+    report = read_codex(log)
+    end = _last(log, "turn.failed")
+    ending = _text(end.get("status"))
+    info = _object(end.get("error")).get("codexErrorInfo")
     kind, details = next(iter(_object(info).items()), (info, None))
     status = int(_number(_object(details).get("httpStatusCode")) or 0)
     code = next((code for code, kinds in CODEX_ERRORS.items() if kind in kinds), ending)
@@ -180,7 +183,8 @@ def _reset_of_codex(log: Sequence[Event]) -> float | None:
 
 def read_grok(log: Sequence[Event]) -> Report:
     """Grok 0.2 writes `EndTurn` for `end_turn`. It prints neither `available_commands` nor the commands it runs."""
-    end, last = _last(log, "end"), _last(log, "end", "error")
+    end = _last(log, "end")
+    last = _last(log, "end", "error")
     stop_reason = re.sub("(?<=[a-z])(?=[A-Z])", "_", _text(end.get("stopReason"))).lower()
     if _last(log, "max_turns_reached"):
         stop_reason = "max_turn_requests"
@@ -203,8 +207,11 @@ def read_grok(log: Sequence[Event]) -> Report:
 
 def read_acp(log: Sequence[Event]) -> Report:
     """The events are those of `acp_client`. `error_code` is the stop reason."""
-    end, failure, message = _last(log, "end"), _last(log, "error"), _last_message(log)
-    stop_reason, has_model_failed = _text(end.get("stop_reason")), bool(_last(log, "model_failed"))
+    end = _last(log, "end")
+    failure = _last(log, "error")
+    message = _last_message(log)
+    stop_reason = _text(end.get("stop_reason"))
+    has_model_failed = bool(_last(log, "model_failed"))
     error = last_error(log) or (message.strip() if has_model_failed else stop_reason)
     return Report(
         message if stop_reason == "end_turn" and not has_model_failed else None,

@@ -194,7 +194,8 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
     try:
         return kind.open(url, table_prefix=table_prefix, **settings)
     except SchemaMismatch as error:
-        options, text = database_options(url, table_prefix), str(error)
+        options = database_options(url, table_prefix)
+        text = str(error)
         if options["url"] is None and HIDDEN in os.environ:  # In a worker, its own URL has become the default.
             del options["url"]
         if settings.get("schema") is not None:

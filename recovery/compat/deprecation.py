@@ -20,7 +20,8 @@ def warn(old: str, remedy: str) -> None:
     level = 1
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in ("recovery", "dataclasses"):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level = level + 1
     warnings.warn(f"{old} is deprecated. {remedy}", DeprecationWarning, stacklevel=level)
 
 

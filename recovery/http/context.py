@@ -23,7 +23,9 @@ class Context:
     """A request with a valid token. `queue` has the token's principal."""
 
     def __init__(self, service: Service, request: Request, access: Access) -> None:
-        self.service, self.request, self.access = service, request, access
+        self.service = service
+        self.request = request
+        self.access = access
         self.queue = service.queue_of(access)
 
     async def long_poll(

@@ -94,7 +94,8 @@ class Page:
             )
         try:
             fields = await read_form(request)
-            token, wanted = fields.get("token", "").strip(), own_place(fields.get("next"))
+            token = fields.get("token", "").strip()
+            wanted = own_place(fields.get("next"))
             is_known = not from_elsewhere(request) and await self._service.access_of(token) is not None
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)

@@ -55,7 +55,11 @@ class Problem(Exception):
 
     def __init__(self, status: int, detail: str, field: str | None = None, limit: object = None, **more: Any) -> None:
         super().__init__(detail)
-        self.status, self.detail, self.field, self.limit, self._more = status, detail, field, limit, more
+        self.status = status
+        self.detail = detail
+        self.field = field
+        self.limit = limit
+        self._more = more
 
     def response(self) -> Answer:
         """Return the answer."""
@@ -91,7 +95,8 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
         return Problem(503, UNKNOWN, error=name)
     if isinstance(error, Fenced):  # Its text says what has become of the task, and a claim can be guessed.
         return Problem(409, "This claim is no longer valid. Stop working on the task.", "claim", error=name)
-    field, limit = getattr(error, "field", None), getattr(error, "limit", None)
+    field = getattr(error, "field", None)
+    limit = getattr(error, "limit", None)
     identity = error.identity if isinstance(error, PayloadCollision) else None
     limit = limit if isinstance(limit, int | float | str) else None
     sentence = str(error).partition(SERVER_SAID)[0]  # Clients must not learn the names of the database and its user.

@@ -31,7 +31,8 @@ async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
 
 async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], object]) -> None:
     """Call `take` with each part of the body. Raises Problem if it is too large or too slow."""
-    length, size_bytes = request.headers.get("content-length", "0"), 0
+    length = request.headers.get("content-length", "0")
+    size_bytes = 0
     if length.isdigit() and int(length) <= bytes_max:
         try:
             async with asyncio.timeout(BODY_SECONDS):

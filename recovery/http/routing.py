@@ -48,10 +48,14 @@ class Route:
         is_strict: bool = False,
         parse: Callable[[bytes], dict[str, Any]] = parse_object,
     ) -> None:
-        self.method, self.path, self.answers = method, path, answers
+        self.method = method
+        self.path = path
+        self.answers = answers
         self.summary = inspect.getdoc(function) or ""
-        self._function, self._is_async = function, inspect.iscoroutinefunction(function)
-        self._is_strict, self._parse = is_strict, parse
+        self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._is_strict = is_strict
+        self._parse = parse
         inputs = declared_inputs(function)
         self._parameters = {name: source for name, source in inputs.items() if isinstance(source, Parameter)}
         self._fields = {name: source for name, source in inputs.items() if isinstance(source, Field)}
@@ -68,7 +72,9 @@ class Route:
 
     async def answer(self, context: Context) -> Response:
         """Check the inputs of a request, and call the function with them."""
-        request, arguments, members = context.request, {}, {}
+        request = context.request
+        arguments = {}
+        members = {}
         announces_protocol = PROTOCOL_HEADER in request.headers
         if announces_protocol:
             check_names(request.query_params, self._query_names, "parameter")
@@ -114,7 +120,8 @@ class Routes:
 
 def declared_inputs(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the declaration of each argument after the context. Raises TypeError if one has none."""
-    hints, inputs = get_type_hints(function, include_extras=True), {}
+    hints = get_type_hints(function, include_extras=True)
+    inputs = {}
     for argument in list(inspect.signature(function).parameters.values())[1:]:
         source = getattr(hints.get(argument.name), "__metadata__", [None])[-1]
         if not isinstance(source, Parameter | Field | WholeBody):

@@ -114,7 +114,8 @@ class Cron:
 
         parts = [",".join(map(str, _uneven_values(field, part))) or part for field, part in self._by_field()]
         if self._parts[2] != "*":  # It is described as "every Nth day of month", and its star decides about weekdays.
-            parts[2], parts[4] = self._parts[2], self._parts[4]
+            parts[2] = self._parts[2]
+            parts[4] = self._parts[4]
         return CronSim(" ".join(parts), datetime.now(self._zone)).explain()
 
     def warnings(self) -> Iterator[str]:
@@ -177,7 +178,8 @@ def _forwards(field: Field, term: str) -> str:
     """Return a range that passes the end of its field, such as `fri-mon` or `22-2`, as the list of its values."""
     if not (match := TERM.fullmatch(term)) or not match["last"]:
         return term
-    first, last = field.number(match["first"]), field.number(match["last"])
+    first = field.number(match["first"])
+    last = field.number(match["last"])
     if first is None or last is None or first <= last:
         return term
     if not field.names and not match["step"]:
@@ -190,7 +192,8 @@ def _uneven_values(field: Field, part: str) -> list[int]:
     """Return the values of a field that is one step, if that step is not the interval between them. Else none."""
     if not (match := TERM.fullmatch(part)) or not match["step"]:
         return []
-    step, first = int(match["step"]), field.values[0] if match["first"] == "*" else field.number(match["first"])
+    step = int(match["step"])
+    first = field.values[0] if match["first"] == "*" else field.number(match["first"])
     last = field.number(match["last"]) if match["last"] else field.values[-1] + (field is WEEKDAY)
     if first is None or last is None or step == 1:
         return []

@@ -88,7 +88,8 @@ class UnknownArgumentError(Exception):
 
     def __init__(self, part: str, remedy: str) -> None:
         super().__init__(part)
-        self.part, self.remedy = part, remedy
+        self.part = part
+        self.remedy = remedy
 
 
 DROPPED_FIELD: Final = (
@@ -149,8 +150,11 @@ class TaskFunction(Generic[C, P, R]):
         The worker supplies the first `filled_count` arguments. `defaults` are the default options of the messages.
         """
         update_wrapper(self, function, updated=())
-        self.function, self.queue, self.max_attempts = function, queue, max_attempts
-        self._filled_count, self._sender = filled_count, sender
+        self.function = function
+        self.queue = queue
+        self.max_attempts = max_attempts
+        self._filled_count = filled_count
+        self._sender = sender
         self._defaults: dict[str, Any] = {"max_attempts": max_attempts, **(defaults or {})}
         self._passes_mismatches = check_arguments == "warn"
         self.failure_hooks: list[Callable[..., Any]] = []
@@ -160,7 +164,8 @@ class TaskFunction(Generic[C, P, R]):
             raise Misconfigured('This function has no name of its own. Give it one: app.task(name="export")')
         if isinstance(aliases, str):
             raise Misconfigured("aliases must be a list of names, not a single string.")
-        self.name, self.aliases = _checked_name(own_name if name is None else name), tuple(map(_checked_name, aliases))
+        self.name = _checked_name(own_name if name is None else name)
+        self.aliases = tuple(map(_checked_name, aliases))
         vars(self).setdefault("__name__", self.name)
         if _is_method(function):
             raise Misconfigured(
@@ -339,7 +344,8 @@ class TaskFunction(Generic[C, P, R]):
 
     def _arguments(self, payload: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """For the worker: return the arguments of a payload. Raises MismatchError or UnknownArgumentError."""
-        values, others = {}, self._named(Parameter.VAR_KEYWORD)
+        values = {}
+        others = self._named(Parameter.VAR_KEYWORD)
         for key, value in payload.items():
             if key == FUNCTION_KEY:
                 continue

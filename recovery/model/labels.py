@@ -17,7 +17,8 @@ from recovery.model.suggestions import in_quotes
 GENERATED_ID: Final = re.compile("[0-9a-f]{24}|recovery:(then|call):.*")
 CALL_ID: Final = re.compile(r"recovery:call:\w+:(?:(?P<step>\d+)|named-[\w-]+):(?P<item>\d+)(:\d+)?")
 TEXT_FIELDS: Final = ("prompt", "question")
-ARGUMENT_CHARACTERS, ARGUMENTS_CHARACTERS = 40, 120
+ARGUMENT_CHARACTERS = 40
+ARGUMENTS_CHARACTERS = 120
 
 
 class Named(Protocol):
@@ -77,7 +78,8 @@ def _shortened_json(value: object) -> str:
 
 def listed_label(task: Task, *, is_quoted: bool = False) -> str:
     """Return the label for a list: that of a task function has its arguments."""
-    text, call = quoted_label(task) if is_quoted else label(task), call_of(task)
+    text = quoted_label(task) if is_quoted else label(task)
+    call = call_of(task)
     if call is None:
         return text
     return f"{text} {call}" if task.title is not None else call + text.partition("()")[2]

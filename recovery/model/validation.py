@@ -145,7 +145,8 @@ def without_models(value: object, field: str, *, is_payload: bool = False) -> An
 def _check_json(value: object, field: str, bytes_max: int) -> bool:
     """Check a value level by level, or return True at the first model. What contains itself has too many levels."""
     level: list[object] = [value]
-    count, characters = 0, 0
+    count = 0
+    characters = 0
     for _ in range(JSON_DEPTH_MAX + 1):
         count += len(level)
         members: list[object] = []

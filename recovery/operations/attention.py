@@ -150,7 +150,8 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
     """The same for a queue whose tasks were not counted."""
-    repository, tasks = WorkerRepository(unit), unit.settings.tables.tasks
+    repository = WorkerRepository(unit)
+    tasks = unit.settings.tables.tasks
     any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
     running = int(repository.execute(sa.select(any_running)).scalar_one())
     return obstacle(QueueStatus(queue, 0, 0, running, 0, None, repository.pauses().get(queue)), workers)
@@ -292,7 +293,8 @@ class _Survey(Repository):
 
     def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
-        tasks, inbox = self.tables.tasks, self.tables.inbox
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
         for name, row in sorted(DeclarationRepository(self.unit).all().rows.items()):
             if row.last_task_id is None or row.paused is not None or is_live(row, self.now):
                 continue
@@ -304,7 +306,9 @@ class _Survey(Repository):
 
     def failures(self, sender: str | None, held: Collection[Subject] = ()) -> Iterator[Concern]:
         """Yield the tasks that ended badly and were not settled, and the retries of functions that are not `held`."""
-        tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        journal = self.tables.journal
         sent_by = sa.select(inbox.c.sender).where(inbox.c.number == tasks.c.number).scalar_subquery()
         is_wanted = sa.true() if sender is None else sent_by == sender
         settlement = (journal.c.number == tasks.c.number, journal.c.subject.in_((RETRY, RESOLVE)))
@@ -340,7 +344,8 @@ class _Survey(Repository):
         condition = has_state(tasks, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
         if rows := self._rows(tasks, condition, at.desc()):
-            groups, headline = FailureGroups(self.unit).largest(state, condition, rows.total), f"{rows.total} {what}"
+            groups = FailureGroups(self.unit).largest(state, condition, rows.total)
+            headline = f"{rows.total} {what}"
             concern = rows._replace(error=groups[0].error if groups else rows.error).concern(state, headline, command)
             if groups[1:]:
                 share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"
@@ -359,7 +364,8 @@ class _Survey(Repository):
 
     def steps(self) -> Iterator[Concern]:
         """Yield the tasks whose steps may have skipped or repeated an effect in the last day."""
-        journal, inbox = self.tables.journal, self.tables.inbox
+        journal = self.tables.journal
+        inbox = self.tables.inbox
         is_warning = journal.c.kind == sa.literal_column(f"'{WARNING}'")
         is_recent = is_warning & (journal.c.ended_at >= self.now - 3_600 * BAD_END_HOURS)
         warnings = sa.select(journal.c.number, journal.c.subject).where(is_recent)
@@ -376,13 +382,15 @@ class _Survey(Repository):
 
     def replies(self) -> tuple[int, list[Concern]]:
         """Return how many replies are to be delivered, and those that do not arrive."""
-        outbox, concerns = self.tables.outbox, []
+        outbox = self.tables.outbox
+        concerns = []
         is_dead = in_state(outbox, states.DEAD) & outbox.c.ended_at.is_not(None)
         if rows := self._rows(outbox, is_dead, outbox.c.ended_at.desc()):
             sentence = f"{_replies(rows.total)} could not be delivered"
             concerns.append(rows.concern(kinds.REPLIES_DEAD, sentence, suggested("replay", all=True)))
         to_deliver = self._count(in_state(outbox, states.SENDING))
-        is_pending, has_failed = in_state(outbox, states.PENDING), outbox.c.last_error.is_not(None)
+        is_pending = in_state(outbox, states.PENDING)
+        has_failed = outbox.c.last_error.is_not(None)
         # The last condition always holds. It makes SQLite choose the index of failing replies.
         if rows := self._rows(outbox, is_pending & has_failed & (outbox.c.attempts >= 0), outbox.c.attempts.desc()):
             to_deliver += rows.total
@@ -411,8 +419,10 @@ class _Survey(Repository):
         people = [status.queue for status in queues if status.asked]
         if not people:
             return
-        tasks, is_open = self.tables.tasks, is_open_question(self.tables)
-        state, error = of_notice(self.tables, "state"), of_notice(self.tables, "last_error")
+        tasks = self.tables.tasks
+        is_open = is_open_question(self.tables)
+        state = of_notice(self.tables, "state")
+        error = of_notice(self.tables, "last_error")
         if rows := self._rows(tasks, is_open & (state == states.DEAD), tasks.c.received_at, error):
             sentence = f"{_questions(rows.total)} could not be delivered"
             yield rows.concern(kinds.NOTICES_DEAD, sentence, suggested("replay", all=True))
@@ -474,7 +484,8 @@ class _Survey(Repository):
         order: sa.ColumnElement[Any],
         last_error: sa.ColumnElement[Any] | None = None,
     ) -> _Rows | None:
-        inbox, outbox = self.tables.inbox, self.tables.outbox
+        inbox = self.tables.inbox
+        outbox = self.tables.outbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == table.c.number).label("task_id")
         last_error = table.c.last_error if last_error is None else last_error.label("last_error")
         examples = sa.select(task_id, table.c.number, table.c.state, last_error).where(condition)

@@ -160,7 +160,9 @@ def _kept_by_replies(connection: sa.Connection, settings: Settings) -> Iterator[
 
 def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     tables = settings.tables
-    inbox, tasks, outbox = tables.inbox, tables.tasks, tables.outbox
+    inbox = tables.inbox
+    tasks = tables.tasks
+    outbox = tables.outbox
     count = sa.func.count()
     messages, all_tasks, results = (
         connection.execute(sa.select(count).select_from(table)).scalar_one() for table in (inbox, tasks, outbox)

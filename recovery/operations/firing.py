@@ -36,7 +36,9 @@ class Fired(NamedTuple):
 def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
     """Fire what is due. If nothing is, this only reads. Raises Busy at the end if a schedule was locked."""
     now, upcoming = transactions.read(lambda connection: _look(ScheduleRepository(Unit(connection, settings))))
-    began, acks, busy = time.monotonic(), [], None
+    began = time.monotonic()
+    acks = []
+    busy = None
     for row in (row for row in upcoming if row.next_at <= now):
         try:
             acks.append(_fire(transactions, settings, row))

@@ -69,7 +69,8 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
 
 def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:
     """Count the ended tasks of each queue, and the events among them."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     start = sa.select(sa.func.substr(inbox.c.message_id, 1, len(EVENT_PREFIX))).where(inbox.c.number == tasks.c.number)
     is_unclaimed = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     events = sa.func.count().filter(sa.case((is_unclaimed, start.scalar_subquery())) == EVENT_PREFIX)
@@ -96,7 +97,8 @@ def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
 
     Those whose parent is not among them are under None: the root, or what somebody may see of the chain.
     """
-    ids, children = {task.task_id for task in chain}, defaultdict(list)
+    ids = {task.task_id for task in chain}
+    children = defaultdict(list)
     for task in chain:
         parent = task.retry_of or task.parent
         children[parent if parent in ids else None].append(task)

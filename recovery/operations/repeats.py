@@ -29,7 +29,8 @@ def folded(items: Sequence[T], likeness: Callable[[T], Hashable]) -> Iterator[T 
 
     Items are alike if `likeness` returns the same for them.
     """
-    keys, start = list(map(likeness, items)), 0
+    keys = list(map(likeness, items))
+    start = 0
     while start < len(items):
         for length in range(1, ROUND_ITEMS_MAX + 1):
             if (rounds := _rounds(keys, start, length)) >= ROUNDS_MIN:

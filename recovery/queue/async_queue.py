@@ -187,7 +187,8 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     async def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
         """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
         await self._opened_sync()
-        alarm, ended = AsyncAlarm(), partial(self._sync.runtime.ended_task, task_id, by)
+        alarm = AsyncAlarm()
+        ended = partial(self._sync.runtime.ended_task, task_id, by)
         with ExitStack() as stack:
             for look, pause_seconds in enumerate(pauses(timeout_seconds)):
                 if (task := await call_in(self._looking_threads, ended)) is not None:

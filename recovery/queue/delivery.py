@@ -65,7 +65,8 @@ class DeliveryAttempt:
     """Set by `call` and `call_async`."""
 
     def __init__(self, claimed: Delivery, stored_errors: tuple[type[BaseException], ...] = (Exception,)) -> None:
-        self._claimed, self._stored_errors = claimed, stored_errors
+        self._claimed = claimed
+        self._stored_errors = stored_errors
 
     def call(self, receiver: Any) -> None:
         """Give the reply to a receiver."""

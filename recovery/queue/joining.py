@@ -47,7 +47,8 @@ class CallerCheck:
         """Warn if the caller's database is not the queue's. If the queue is not checked yet, check the tables in it."""
         if self._own.stand_in is not None:
             return
-        dialect, is_checked = runner.connection.dialect, self._own.first_check is None
+        dialect = runner.connection.dialect
+        is_checked = self._own.first_check is None
         is_same = self._is_same.get(dialect)
         is_new = is_same is None
         if is_new and not (is_same := runner.read(lambda connection: is_same_database(connection, self._own))):
@@ -69,7 +70,8 @@ class CallerCheck:
         paths.add(path)
 
     def _explain_other(self, runner: Savepoints) -> str:
-        callers, own = without_secrets(runner.connection.engine.url), without_secrets(self._own.engine.url)
+        callers = without_secrets(runner.connection.engine.url)
+        own = without_secrets(self._own.engine.url)
         return (
             f"queue.on() was given a connection to another database ({callers}) than the queue's ({own}). The "
             "queue's workers will not see what is sent there. Open the queue with the URL of your engine, engine.url, "
@@ -83,7 +85,8 @@ def _has_tables(settings: Settings, connection: sa.Connection) -> bool:
 
 def is_same_database(connection: sa.Connection, transactions: Transactions) -> bool:
     """Whether a caller's connection leads to the database of a queue."""
-    backend, own = backend_of(connection), transactions.unchecked()
+    backend = backend_of(connection)
+    own = transactions.unchecked()
     if connection.dialect is own.engine.dialect:
         return True
     return backend is backend_of(own.engine) and backend.is_same_database(connection, own.engine, own.read)
@@ -95,7 +98,8 @@ class AsyncJoined(AsyncMethods):
     def __init__(self, bind: Any, open_queue: Callable[[], Awaitable[Any]]) -> None:
         if not is_async(bind):
             raise Misconfigured("AsyncQueue.on() takes an AsyncConnection or AsyncSession. Otherwise, use a Queue.")
-        self._scope, self._bind = bind, session_of(bind)
+        self._scope = bind
+        self._bind = session_of(bind)
         self._open_queue = open_queue
         self._methods: Methods | None = None
 

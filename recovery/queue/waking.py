@@ -33,7 +33,8 @@ class Watches:
     """
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
-        self._transactions, self._settings = transactions, settings
+        self._transactions = transactions
+        self._settings = settings
         self._watch = partial(Watch, transactions.engine)
         # Not bound methods: a reference cycle would keep the connections of a dropped queue open.
         self._of_queues = partial(_look, transactions, settings, ReadinessRepository.of_queues)
@@ -105,7 +106,8 @@ class AsyncAlarm:
     """The same for a coroutine."""
 
     def __init__(self) -> None:
-        self._loop, self._woken = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._woken = asyncio.Event()
 
     def wake(self) -> None:
         """End the current sleep, or else the next one. Any thread may call this."""

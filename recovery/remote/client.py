@@ -44,7 +44,8 @@ class Refused(Exception):
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__()
-        self.status, self.problem = status, problem
+        self.status = status
+        self.problem = problem
 
 
 class Client:
@@ -99,7 +100,8 @@ class Client:
                 if not repeatable:
                     raise
                 if unknown is None:
-                    unknown, give_up_at = errors.CommitUnknown(REPEAT), time.monotonic() + BUSY_SECONDS
+                    unknown = errors.CommitUnknown(REPEAT)
+                    give_up_at = time.monotonic() + BUSY_SECONDS
                 elif time.monotonic() > give_up_at:
                     raise unknown from error
             except errors.RecoveryError as error:
@@ -236,7 +238,8 @@ def with_token(url: sa.URL) -> sa.URL:
 
 def read_token(url: sa.URL) -> str:
     """Return the token of such a URL. A file is read anew each time. Raises Misconfigured."""
-    token, remedy = str(url.password or ""), "Set RECOVERY_TOKEN to"
+    token = str(url.password or "")
+    remedy = "Set RECOVERY_TOKEN to"
     if not token and FILE_OPTION in url.query:
         remedy = "The file in RECOVERY_TOKEN_FILE must hold only"
         try:

@@ -48,11 +48,13 @@ class WebhookReceiver:
             user_agent="recovery", basic_auth=unquote(address.auth or "", "latin-1")
         )
         # Errors name only the host: many addresses have a secret in their path.
-        self._connections, self._path = Connections(f"{address.scheme}://{address.netloc}"), address.request_uri
+        self._connections = Connections(f"{address.scheme}://{address.netloc}")
+        self._path = address.request_uri
 
     def accept(self, reply_id: str, payload: str) -> Receipt:
         """Post one reply. Return a receipt after a 2xx, and raise after anything else (clause 14.10)."""
-        data, now = payload.encode(), datetime.now(UTC)
+        data = payload.encode()
+        now = datetime.now(UTC)
         headers = self._headers | {
             "webhook-id": reply_id,
             "webhook-timestamp": str(int(now.timestamp())),

@@ -57,7 +57,8 @@ class Declared(NamedTuple):
     def is_stored(self, declaration: Declaration) -> bool:
         """Whether there is nothing to restore. Workers with the same code may have different principals."""
         name = declaration.definition["name"]
-        row, state = self.rows.get(name), self.states.get(name)
+        row = self.rows.get(name)
+        state = self.states.get(name)
         return (
             row is not None
             and row.declared_at is not None
@@ -101,7 +102,8 @@ class DeclarationRepository(Repository):
         its schedules. A run that fell due after that is not lost, even if other workers have changed the schedule.
         """
         definition, former_names = declaration
-        name, cron = definition["name"], stored_times(definition["cron"], definition["zone"])
+        name = definition["name"]
+        cron = stored_times(definition["cron"], definition["zone"])
         self._fire_if_live(name)
         successor = None if (state := self._state(name)) is None else state.renamed_to
         if successor is None or successor in own_names or (renamed := self._schedules.lock(successor)) is None:
@@ -110,9 +112,11 @@ class DeclarationRepository(Repository):
             return  # Other workers know the function under both names.
         before = self._schedules.lock(name)
         self._schedules.add(definition, replaces=True)
-        row, now = self._schedules.lock(name), self._schedules.now()
+        row = self._schedules.lock(name)
+        now = self._schedules.now()
         assert row is not None  # It is locked already.
-        kept, begin = self._kept(name, row), now if since is None else since
+        kept = self._kept(name, row)
+        begin = now if since is None else since
         for former in (*former_names, *([successor] if successor else [])):
             if (removed := self.retire(former)) is not None and _has_times(removed, cron):
                 begin = min(begin, removed.next_at - 1)

@@ -79,7 +79,9 @@ class History:
         return numbered(sorted(changes, key=lambda change: change.at), self.row.task_id)
 
     def _of_task(self) -> Iterator[Transition]:
-        row, task, entries = self.row, self.task, self.entries
+        row = self.row
+        task = self.task
+        entries = self.entries
         is_resolution = task.state == states.DONE and task.resolved_at is not None
         if not is_resolution:
             calls: list[Call] = [*(step for step in self.steps if step.caller == row.number), *self.approvals]

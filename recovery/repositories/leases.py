@@ -198,7 +198,8 @@ def rows_by_id(
 ) -> sa.Select[Any]:
     """Lock the rows of the tasks `:task_ids`. Without `is_named`, they may lack the sender and the message id."""
     inbox = tables.inbox
-    message, is_its = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id), inbox.c.number == table.c.number
+    message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id)
+    is_its = inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
     if is_one:
         rows = sa.select(*message, *state_columns(table)).where(is_wanted)

@@ -94,9 +94,12 @@ class LimitRepository(Repository):
 
     def set(self, queue: str, rate: str | None, running: int | None, fair: bool) -> None:
         """Replace the limits of a queue. A hold stays."""
-        queue, pace = checked_limits(queue, rate, running, fair), None if rate is None else Pace.of(rate)
+        queue = checked_limits(queue, rate, running, fair)
+        pace = None if rate is None else Pace.of(rate)
         self._lock_or_add(queue)
-        row, slots, tasks = self.of_queues([queue])[queue], self.tables.slots, self.tables.tasks
+        row = self.of_queues([queue])[queue]
+        slots = self.tables.slots
+        tasks = self.tables.tasks
         next_at = None if pace is None or row.next_at is None else min(row.next_at, row.now + pace.interval_seconds)
         self._update(queue, rate=checked_rate(rate), running_max=running, fair=fair, next_at=next_at)
         self.execute(sa.delete(slots).where(slots.c.queue == queue))
@@ -110,7 +113,8 @@ class LimitRepository(Repository):
         if not try_locking(self.connection, lambda: self._lock_or_add(queue), WAIT_MS):
             return False
         self._lock_or_add(queue)  # On SQLite, `try_locking` does not call it.
-        row, seconds = self.of_queues([queue])[queue], min(seconds, HOLD_SECONDS_MAX)
+        row = self.of_queues([queue])[queue]
+        seconds = min(seconds, HOLD_SECONDS_MAX)
         if seconds > row.held_seconds():
             self._update(queue, held_until=row.now + seconds, hold_reason=reason)
         return True
@@ -220,7 +224,8 @@ def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[b
 
 def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
     """Whether the task of a slot is running. SQLite may have given its number to a task of another queue."""
-    slots, tasks = tables.slots, tables.tasks
+    slots = tables.slots
+    tasks = tables.tasks
     is_its = (tasks.c.state == states.RUNNING) & (tasks.c.queue == slots.c.queue)
     task = sa.select(is_its).where(tasks.c.number == slots.c.number).correlate(slots)
     return sa.func.coalesce(task.scalar_subquery(), sa.false(), type_=sa.Boolean)
@@ -228,7 +233,9 @@ def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
 
 @cache
 def _all_limits(tables: Tables) -> sa.Select[Any]:
-    limits, slots, tasks = tables.limits, tables.slots, tables.tasks
+    limits = tables.limits
+    slots = tables.slots
+    tasks = tables.tasks
     running = sa.select(sa.func.count()).select_from(slots).where(slots.c.queue == limits.c.queue, _is_taken(tables))
     # The expressions keep the planners off the index of all claimable tasks.
     is_claimable = (tasks.c.queue.concat("") == limits.c.queue, tasks.c.available_at + 0 <= NOW_ONCE)

@@ -87,7 +87,8 @@ class LineRepository(Repository):
         self, messages: Sequence[Numbered], name: str, holders: Holders, now: float, *, is_new_key: bool
     ) -> dict[int, Start]:
         """Apply `if_open` to the messages of one sender for one key, one after the other."""
-        first, modes = messages[0][1], set() if is_new_key else {message.if_open for _, message in messages}
+        first = messages[0][1]
+        modes = set() if is_new_key else {message.if_open for _, message in messages}
         own = {"queue": first.queue, "key": first.key, "sender": first.sender, "at": now}
         holder = None
         if modes & {UNIQUE, DEBOUNCE} and (
@@ -111,9 +112,11 @@ class LineRepository(Repository):
             burst_at = min([now, *(task.burst_at or now for task in replaced)]) if message.if_open == DEBOUNCE else None
             task = OpenTask(number, message.task_id, message.is_retry, burst_at)
             if holders[name] == number:
-                holder, starts[number] = task, Start(burst_at=burst_at)
+                holder = task
+                starts[number] = Start(burst_at=burst_at)
             else:
-                blocked[number], starts[number] = task, Start(states.BLOCKED, burst_at=burst_at)
+                blocked[number] = task
+                starts[number] = Start(states.BLOCKED, burst_at=burst_at)
         self._cancel([(task.row, reason) for task, reason in cancelled if task.row is not None], now)
         with_keep = {task.number for task, _ in cancelled if task.row is not None and task.row.keep is not None}
         EarlyDeletionRepository(self.unit).mark_replaced(sorted(debounced & with_keep))
@@ -171,7 +174,8 @@ def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[Open
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
     """Return the sender of a task, and then the columns of an `OpenRow` after its number."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     ids = (
         sa.select(inbox.c[name]).where(inbox.c.number == tasks.c.number).label(name)
         for name in ("sender", "task_id", "message_id")
@@ -192,7 +196,8 @@ def _holder(tables: Tables) -> sa.Select[Any]:
 @cache
 def _lock_unbegun(tables: Tables) -> sa.Select[Any]:
     """A restore clears `claimed_at`, but the journal still has every attempt that has ended."""
-    tasks, journal = tables.tasks, tables.journal
+    tasks = tables.tasks
+    journal = tables.journal
     attempt = sa.select(journal.c.fence).where(journal.c.number == tasks.c.number, journal.c.subject == TASK).limit(1)
     is_unbegun = (
         tasks.c.state.concat("") == states.PENDING,
@@ -222,7 +227,8 @@ def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
 @cache
 def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
     """The sender's last debounced task has replaced those before it. PostgreSQL may still have their index entries."""
-    tasks, rows = tables.tasks, _blocked_of_sender(tables, only_first=False)
+    tasks = tables.tasks
+    rows = _blocked_of_sender(tables, only_first=False)
     last = tasks.alias("last")
     sender = sa.select(tables.inbox.c.sender).where(tables.inbox.c.number == last.c.number).scalar_subquery()
     debounced = blocked_tasks(last, sa.bindparam("queue"), sa.bindparam("key")).order_by(None)

@@ -39,7 +39,8 @@ class LogRepository(Repository):
 
     def find(self, task_id: str) -> Log | None:
         """Return the log of a task, or None if it has none."""
-        logs, inbox = self.tables.logs, self.tables.inbox
+        logs = self.tables.logs
+        inbox = self.tables.inbox
         if not is_text_key(task_id):
             return None
         number = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).scalar_subquery()
@@ -51,7 +52,8 @@ def _extended(stored: LogRow | None, task: TaskRow, report: Log) -> dict[str, An
     first_fence = task.fence - task.resumes
     output, characters = ("", 0) if stored is None else (stored.output, stored.characters)
     repeated = stored.attempt_characters if stored is not None and stored.fence == first_fence else 0
-    added, added_characters = report.after(repeated), max(0, report.end - repeated)
+    added = report.after(repeated)
+    added_characters = max(0, report.end - repeated)
     return {
         "number": task.number,
         "fence": first_fence,

@@ -32,7 +32,9 @@ class Units:
     """Runs work in a transaction of the library, or in a savepoint of the caller. The options are the runner's."""
 
     def __init__(self, runner: Savepoints | Transactions, settings: Settings, groups: Groups | None = None) -> None:
-        self.runner, self.settings, self._groups = runner, settings, groups
+        self.runner = runner
+        self.settings = settings
+        self._groups = groups
 
     def read(self, work: Callable[[Unit], R], *, by_index: bool = False) -> R:
         """Run work that only reads."""
@@ -84,7 +86,8 @@ def _write_one(call: _Call[T, R]) -> R:
 
 def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
     """The settings of the calls differ only in their principal, which was used when the items were checked."""
-    (units, work, _), items = calls[0], [item for _, _, item in calls]
+    (units, work, _) = calls[0]
+    items = [item for _, _, item in calls]
     return units.write(lambda unit: work(unit, items), repeatable=True, row_lock_seconds=ROW_LOCK_SECONDS)
 
 
@@ -116,5 +119,6 @@ class PublicRepository:
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
     """Return a repository that has no connection of its own, and works in the units of a queue or a receiver."""
     repository = kind.__new__(kind)
-    repository.settings, repository._queue_units = units.settings, units
+    repository.settings = units.settings
+    repository._queue_units = units
     return repository

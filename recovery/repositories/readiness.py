@@ -94,6 +94,7 @@ def _pending_replies(tables: Tables, *, for_recipient: bool) -> sa.Executable:
 
 @cache
 def _ended_tasks(tables: Tables, *, is_one: bool) -> sa.Executable:
-    inbox, tasks = tables.inbox, tables.tasks
+    inbox = tables.inbox
+    tasks = tables.tasks
     rows = sa.select(inbox.c.task_id, tasks.c.state).join_from(inbox, tasks, tasks.c.number == inbox.c.number)
     return rows.where(is_among(inbox.c.task_id, "task_ids", is_one=is_one), tasks.c.ended_at.is_not(None))

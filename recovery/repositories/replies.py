@@ -98,7 +98,8 @@ class DeliveryRepository(Repository):
 
     def __init__(self, leases: ReplyLeases) -> None:
         super().__init__(leases.unit)
-        self.leases, self.table = leases, leases.table
+        self.leases = leases
+        self.table = leases.table
 
     def renew(self, delivery: Delivery) -> Delivery:
         """Start a new lease."""
@@ -257,7 +258,8 @@ class ReplyRepository(Repository):
 
     def recipients(self) -> list[str]:
         """Return the names for whom a reply can be delivered now. An index answers this, name by name."""
-        names, last = [], ""
+        names = []
+        last = ""
         while row := self.execute(_next_recipient(self.table), last=last).first():
             last = row.recipient
             names += [last] if row.is_ready else []
@@ -362,7 +364,9 @@ def line_of(outbox: sa.Table, *, for_recipient: bool) -> tuple[list[sa.ColumnEle
 @cache
 def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmark: bool) -> sa.Select[Any]:
     """Lock the replies that have waited longest, with what their payload is made from."""
-    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
+    tasks = tables.tasks
+    inbox = tables.inbox
+    outbox = tables.outbox
     wanted, order = line_of(outbox, for_recipient=for_recipient)
     place = (sa.literal_column("0", sa.Integer).label("priority"), table_id(dialect))
     rows = claimable_rows(outbox, ReplyLeases.open_states, order, *wanted, has_bookmark=has_bookmark, columns=place)
@@ -394,7 +398,9 @@ def _any_open(outbox: sa.Table, *, for_recipient: bool) -> sa.Select[Any]:
 
 @cache
 def _stored(tables: Tables) -> sa.Select[Any]:
-    tasks, inbox, outbox = tables.tasks, tables.inbox, tables.outbox
+    tasks = tables.tasks
+    inbox = tables.inbox
+    outbox = tables.outbox
     joined = sa.join(outbox, inbox, inbox.c.number == outbox.c.number).join(tasks, tasks.c.number == outbox.c.number)
     message = [inbox.c[name] for name in OF_MESSAGE]
     columns = (*message, tasks.c.state.label("status"), tasks.c.ended_at.label("created_at"))

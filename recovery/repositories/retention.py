@@ -106,7 +106,8 @@ class RetentionRepository(Repository):
 
     def _delete(self, rows: Sequence[ChainRow | KeptRow]) -> int:
         """Delete tasks with their messages, replies and journals. Fences go on from the highest of them."""
-        is_one, numbers = len(rows) == 1, among_parameter("numbers", [row.number for row in rows])
+        is_one = len(rows) == 1
+        numbers = among_parameter("numbers", [row.number for row in rows])
         outbox = self.tables.outbox
         fences = sa.select(sa.func.max(outbox.c.fence)).where(is_among(outbox.c.number, "numbers", is_one=is_one))
         self.raise_first_fence(max(self.execute(fences, **numbers).scalar() or 0, *(row.fence for row in rows)))
@@ -155,7 +156,8 @@ class RetentionRepository(Repository):
         fence = max(int(now * 1_000), self.execute(sa.select(first_fence(self.tables.journal))).scalar_one() + 1)
         self.raise_first_fence(fence, RESTORE)
         new: dict[str, Any] = {"fence": fence, "owner": None, "claimed_at": None}
-        tasks, inbox = self.tables.tasks, self.tables.inbox
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
         running = sa.select(inbox.c.task_id).join(tasks, tasks.c.number == inbox.c.number)
         endings = EndingRepository(self.unit)
         rows = endings.leases.lock(self.execute(running.where(is_running(tasks))).scalars().all()).values()
@@ -171,7 +173,8 @@ class RetentionRepository(Repository):
 @cache
 def _first_tasks(tables: Tables) -> sa.Select[Any]:
     """Select tasks in order of receipt."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
     rows = sa.select(*columns, inbox.c.task_id, inbox.c.root, NOW.label("now"))
     rows = rows.join_from(tasks, inbox, inbox.c.number == tasks.c.number)
@@ -182,7 +185,8 @@ def _first_tasks(tables: Tables) -> sa.Select[Any]:
 @cache
 def _chain(tables: Tables) -> sa.Select[Any]:
     """Select the tasks below the root `:root`, and all retries."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)
     rows = rows.join_from(inbox, tasks, inbox.c.number == tasks.c.number)
     return rows.where(inbox.c.root == sa.bindparam("root", type_=sa.BigInteger)).order_by(inbox.c.number)

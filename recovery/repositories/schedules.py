@@ -70,7 +70,8 @@ class ScheduleRepository(Repository):
 
     def add(self, definition: dict[str, Any], *, replaces: bool) -> Schedule:
         """Store a schedule. A replaced one keeps its pause, its history and, with the same times, its next one."""
-        table, name = self.tables.schedules, definition["name"]
+        table = self.tables.schedules
+        name = definition["name"]
         next_at = stored_times(definition["cron"], definition["zone"]).next_after(self.now())
         next_time = time_columns(definition["cron"], next_at)
         insert = self.backend.insert_new(table, "name").values(**definition, **next_time, skipped=0, skips="[]")
@@ -152,7 +153,8 @@ class ScheduleRepository(Repository):
 
     def fire(self, name: str) -> Ack | None:
         """Send or skip the latest time that has come, and skip those before it. Another process may have done so."""
-        row, now = self.lock(name), self.now()
+        row = self.lock(name)
+        now = self.now()
         if row is None or row.paused is not None or row.next_at > now:
             return None
         cron = stored_times(row.cron, row.zone)

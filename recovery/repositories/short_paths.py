@@ -197,7 +197,8 @@ def _send(
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
     """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
-    inbox, task = tables.inbox, tables.tasks.alias("e")
+    inbox = tables.inbox
+    task = tables.tasks.alias("e")
     split = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
     lines = split.table_valued("line", with_ordinality="place", name="lines").render_derived()
     number, task_id, owner, fence, result = (

@@ -54,7 +54,8 @@ class GroupCommit(Generic[T, R]):
     """
 
     def __init__(self, one: Callable[[T], R], many: Callable[[Sequence[T]], Sequence[R]]) -> None:
-        self._one, self._many = one, many
+        self._one = one
+        self._many = many
         self.reset()
         reset_after_fork(self)
 
@@ -69,7 +70,8 @@ class GroupCommit(Generic[T, R]):
         notice_fork()
         call: _Call[T, R] = _Call(item)
         with self._lock:
-            is_first, self._is_busy = not self._is_busy, True
+            is_first = not self._is_busy
+            self._is_busy = True
             if not is_first:
                 self._waiting.append(call)
         if is_first:
@@ -106,7 +108,8 @@ class GroupCommit(Generic[T, R]):
         calls: list[_Call[T, R]] = []
         try:
             with self._lock:
-                calls, self._waiting = self._waiting[:CALLS_MAX], self._waiting[CALLS_MAX:]
+                calls = self._waiting[:CALLS_MAX]
+                self._waiting = self._waiting[CALLS_MAX:]
                 for call in calls:
                     call.may_be_stored = True
             for call, answer in zip(calls, self._many([call.item for call in calls]), strict=True):

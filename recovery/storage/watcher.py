@@ -176,7 +176,8 @@ class _Watcher:
                 return self._listener.read(names)
         except Exception as error:  # noqa: BLE001 - those who wait report an outage
             logger.debug("The listening connection has failed: %s", type(error).__name__)
-            self._listener, self._connect_at = None, time.monotonic() + RETRY_SECONDS
+            self._listener = None
+            self._connect_at = time.monotonic() + RETRY_SECONDS
             with suppress(Exception):
                 self._connection.close()
         return Changes((), names, time.monotonic() + POOLER_LOOK_SECONDS)

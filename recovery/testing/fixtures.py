@@ -24,7 +24,8 @@ def recovery_clock() -> ManualClock:
 def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
     """An empty queue with the principal `test`. `Queue.open()` and the `send` of task functions use it too."""
     with temporary_queue(clock=recovery_clock) as queue:
-        url, open_queue = url_of(queue), Queue.open
+        url = url_of(queue)
+        open_queue = Queue.open
 
         def open_with_clock(url_or_default: Any = None, /, **settings: Any) -> Queue:
             target = settings.pop("url", url_or_default)

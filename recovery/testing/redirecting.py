@@ -78,7 +78,8 @@ async def redirect_async(
         raise Misconfigured(
             "redirect_async() takes an AsyncEngine or an AsyncConnection. For a synchronous one, use redirect()."
         )
-    loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
+    loop = asyncio.get_running_loop()
+    loop_thread = threading.get_ident()
 
     def run(work: Work[R], is_write: bool) -> R:
         if threading.get_ident() == loop_thread:
@@ -126,7 +127,8 @@ def _standing_in(
     before = queue.settings, runtime.settings, runtime.watches, transactions.stand_in
     settings = replace(shared.settings, clock=clock or shared.settings.clock or ManualClock(math.ceil(time.time())))
     queue.settings = runtime.settings = settings
-    runtime.watches, transactions.stand_in = Watches(transactions, settings), StandIn(run, shared.engine)
+    runtime.watches = Watches(transactions, settings)
+    transactions.stand_in = StandIn(run, shared.engine)
     try:
         with sending_to(queue):
             yield
@@ -138,7 +140,8 @@ class _SharedConnection:
     """Runs the work of a queue on one connection, and commits it unless somebody else's transaction is open."""
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
-        self._connection, self._backend = connection, backend_of(connection)
+        self._connection = connection
+        self._backend = backend_of(connection)
         self.engine = connection.engine
         self.settings = settings.for_backend(self._backend)
         self._lock = threading.RLock()

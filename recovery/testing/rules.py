@@ -63,7 +63,8 @@ def one_terminal_state(run: Evidence) -> Findings:
     """An end that `fail`, `release` or `settle` has confirmed is never left [5.4, 7.9]."""
     for call in run.answered(*GIVING_UP):
         rows = run.task_by_id if subject_of(call) == TASK else run.reply_by_task
-        confirmed, stored = call.answered["state"], rows.get(task_of(call), {}).get("state")
+        confirmed = call.answered["state"]
+        stored = rows.get(task_of(call), {}).get("state")
         if confirmed in (*ENDED, "sent") and stored != confirmed:
             yield claim_key(call).name, f"it was {confirmed}; now it is {stored}"
 
@@ -78,7 +79,8 @@ def terminal_has_one_reply(run: Evidence) -> Findings:
 def reply_says_the_state(run: Evidence) -> Findings:
     """A receiver has the bytes of the contract: the task's id, state and result [7.1, 7.4]."""
     for task_id, reply in run.reply_by_task.items():
-        receipt, task = run.receipt_by_id.get(f"reply:{task_id}"), run.task_by_id.get(task_id)
+        receipt = run.receipt_by_id.get(f"reply:{task_id}")
+        task = run.task_by_id.get(task_id)
         if receipt and task:
             result = json.loads(reply["result"])
             expected = {"kind": "result", "result": result, "status": task["state"], "task_id": task_id}
@@ -122,7 +124,8 @@ def leases_never_overlap(run: Evidence) -> Findings:
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
     for before, after in _successive_claims(run):
-        owner, claim = run.stored_claims[before]["owner"], run.stored_claims[after]
+        owner = run.stored_claims[before]["owner"]
+        claim = run.stored_claims[after]
         if claim["owner"] == owner and after in run.maybe_resumed:
             continue
         early = run.lease_ends.get(before, 0) - claim["claimed_at"]
@@ -136,7 +139,8 @@ def nothing_after_the_lease(run: Evidence) -> Findings:
     """A task is finished within its lease and before its deadline [4.1]."""
     maybe_renewed = {claim_key(call) for call in run.named("renew", events=(UNKNOWN,))}
     for task_id, task in run.task_by_id.items():
-        key, limit = ClaimKey(TASK, task_id, task["fence"]), task["deadline"]
+        key = ClaimKey(TASK, task_id, task["fence"])
+        limit = task["deadline"]
         if key not in maybe_renewed:
             limit = min(limit, run.lease_ends.get(key, limit))
         if task["state"] == "done" and task["ended_at"] > limit + CLOCK_SECONDS:
@@ -170,7 +174,8 @@ def one_effect(run: Evidence) -> Findings:
     """A receipt belongs to a reply and has one effect, and nothing else has any [7.13]."""
     for reply_id in run.receipt_by_id.keys() | run.effect_counts.keys():
         replies = int(reply_id.removeprefix("reply:") in run.reply_by_task)
-        receipts, effects = int(reply_id in run.receipt_by_id), run.effect_counts[reply_id]
+        receipts = int(reply_id in run.receipt_by_id)
+        effects = run.effect_counts[reply_id]
         if (replies, receipts, effects) != (1, 1, 1):
             yield reply_id, f"{replies} replies, {receipts} receipts and {effects} effects"
 

@@ -118,7 +118,8 @@ def run_request(
     if queue.task(task_id) is None:
         raise NotFound(task_id)
     worker = _RequestWorker(queue, _with_stubs(app, stubs) if stubs else app, owner="test")
-    worker.execution_state.task_id, worker.execution_state.events = task_id, events
+    worker.execution_state.task_id = task_id
+    worker.execution_state.events = events
     worker.execution_state.answer_to = (
         answers if callable(answers) else lambda question: (answers or {}).get(question.queue)
     )
@@ -137,7 +138,8 @@ def _with_stubs(app: App, stubs: Mapping[str, Handler]) -> App:
 def _without_lifespan(handler: Handler | App) -> Handler | App:
     if isinstance(handler, App):
         handler = copy(handler)
-        handler.start_hooks, handler.stop_hooks = [], []
+        handler.start_hooks = []
+        handler.stop_hooks = []
     return handler
 
 
@@ -157,7 +159,9 @@ def make_claim(**fields: Any) -> Claim:
 
     It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. It is not stored.
     """
-    sender, message_id, now = fields.get("sender", "test"), fields.get("message_id", secrets.token_hex(12)), time.time()
+    sender = fields.get("sender", "test")
+    message_id = fields.get("message_id", secrets.token_hex(12))
+    now = time.time()
     fields.setdefault("received_at", now)
     claim = Claim(canonical.task_id(sender, message_id), "test", 1, 1, {}, now + 60, now + 3_600, sender, message_id)
     return replace(claim, **{"max_attempts": 3, **fields})
@@ -253,7 +257,8 @@ class _ImpatientWorker(Worker):
     def __init__(self, queue: Queue | AsyncQueue, handler: Handler | App, **options: Any) -> None:
         super().__init__(queue, handler, **options)
         if is_redirected(self.queue):
-            self.is_always_inline, self.execution_state.renews_claims = True, False
+            self.is_always_inline = True
+            self.execution_state.renews_claims = False
             self._inline_step_threads = _SameThread()  # A database in memory may refuse any other thread.
 
     async def _serve(self, scheduler: Scheduler) -> None:

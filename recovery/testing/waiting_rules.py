@@ -18,7 +18,8 @@ def stranded(tasks: Iterable[Row]) -> Findings:
     callers = {task["caller"] for task in open_tasks}
     holders = Counter((task["queue"], task["key"]) for task in open_tasks if task["state"] != "blocked")
     for task in open_tasks:
-        name, is_calling = f"task number {task['number']}", task["number"] in callers
+        name = f"task number {task['number']}"
+        is_calling = task["number"] in callers
         if is_calling != (task["state"] == "suspended"):
             yield name, f"it is {task['state']} {'with' if is_calling else 'without'} an open call"
         if task["key"] is not None and (count := holders[task["queue"], task["key"]]) != 1:
@@ -65,7 +66,8 @@ def caller_waits_for_its_calls(run: Evidence) -> Findings:
     """No task is claimed while one of its calls is open."""
     claimed_at = _claim_times(run)
     for call in run.queue.tasks:
-        began, ended = call["received_at"] + CLOCK_SECONDS, _end_of(call) - CLOCK_SECONDS
+        began = call["received_at"] + CLOCK_SECONDS
+        ended = _end_of(call) - CLOCK_SECONDS
         if any(began < at < ended for at in claimed_at[call["caller"]]):
             yield f"task {call['task_id']}", "its caller was claimed while it was open"
 
@@ -78,7 +80,8 @@ def steps_return_what_is_stored(run: Evidence) -> Findings:
         value = run.reply_by_task.get(item["called"], {}).get("result") if is_done else item["value"]
         stored[item["task_id"], item["step"]].append(sha256(value or ""))
     for call in run.answered("step"):
-        task_id, step = call.asked["task_id"], call.asked["step"]
+        task_id = call.asked["task_id"]
+        step = call.asked["step"]
         # A failed call deletes the steps after it.
         is_deleted = not stored[task_id, step] and run.task_by_id.get(task_id, {}).get("state") == "failed"
         if call.answered["results"] != stored[task_id, step] and not is_deleted:

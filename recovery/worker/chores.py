@@ -38,7 +38,8 @@ class Chores:
     """Whether each sweep deletes the tasks whose `keep` has ended. A purge does that too."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
-        self._queue, self._clock = queue, queue.settings.clock
+        self._queue = queue
+        self._clock = queue.settings.clock
         self._declared = DeclaredSchedules(queue, functions)
         self._fire_at = math.inf if queue.runtime.is_service else -math.inf
         self.sweep_at = self._now() + SWEEP_SECONDS

@@ -28,7 +28,8 @@ class DeclaredSchedules:
     """Keeps the stored schedules in line with a worker's functions. Raises Misconfigured if one would be refused."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes]) -> None:
-        self._queue, self._functions = queue, functions
+        self._queue = queue
+        self._functions = functions
         self._known = {schedule_name(shared.queues[0], name) for shared in functions for name in shared.routes}
         self._declared: dict[str, Declaration] = {}
         self._looked_at: float | None = None
@@ -51,7 +52,8 @@ class DeclaredSchedules:
                 "queue opened with principal=..."
             )
         for function, (cron, missed, overlap) in scheduled.items():
-            name, message = schedule_name(function.queue, function.name), function.using(reply_to=None).message()
+            name = schedule_name(function.queue, function.name)
+            message = function.using(reply_to=None).message()
             try:
                 definition = checked_schedule(name, cron, message, missed, overlap, queue.settings)
             except InvalidEnvelope as error:
@@ -96,7 +98,9 @@ class DeclaredSchedules:
     def _changes(self, stored: Declared) -> dict[str, Callable[[DeclarationRepository], object]]:
         """Return a transaction for each schedule that needs one. Usually, one for all says that they are declared."""
         changes: dict[str, Callable[[DeclarationRepository], object]] = {}
-        since, is_first, unchanged = self._looked_at, self._looked_at is None, []
+        since = self._looked_at
+        is_first = self._looked_at is None
+        unchanged = []
         for name, declaration in self._declared.items():
             if is_first or not stored.is_stored(declaration):
                 changes[name] = partial(

@@ -49,10 +49,13 @@ class Dispatcher(Loop):
                 "To deliver questions, set recipients to the people whose questions you want delivered."
             )
         super().__init__(owner, queue.settings.clock)
-        self._queue, self._receiver = queue, receiver
-        self._recipients, self._report = recipients, report
+        self._queue = queue
+        self._receiver = receiver
+        self._recipients = recipients
+        self._report = report
         self._asked = recipients if questions else None
-        self._page_url, self._searched_at = checked_page_url(page_url, Misconfigured), -math.inf
+        self._page_url = checked_page_url(page_url, Misconfigured)
+        self._searched_at = -math.inf
         self._has_replies = not (questions and queue.runtime.is_service)
         self._absent: dict[str | None, float] = {}
         self._alarm = Alarm()

@@ -85,7 +85,8 @@ _is_users_file: Final = cache(handlers.is_users_file)
 
 def _can_use_task(frame: FrameType) -> bool:
     """Whether a use of `task` can come after the instruction that a frame is at."""
-    code, uses = _read(frame.f_code), _uses(frame.f_code, _names_of_task(frame))
+    code = _read(frame.f_code)
+    uses = _uses(frame.f_code, _names_of_task(frame))
     places = code.successors(code.place_of(frame)) if uses else []
     seen = set(places)
     for place in places:
@@ -145,7 +146,8 @@ def _read(function: CodeType) -> _Code:
 @cache
 def _uses(function: CodeType, names: frozenset[tuple[str, str | None]]) -> frozenset[int]:
     """Return the places that load `task`, that pass it to a function, or that call its methods."""
-    code, uses = _read(function), set()
+    code = _read(function)
+    uses = set()
     for place, load in enumerate(code.instructions[:-1]):
         if not load.opname.startswith(LOADS):
             continue

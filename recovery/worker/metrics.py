@@ -185,7 +185,8 @@ class _Collector:
     def _families(self) -> Iterator[Any]:
         from prometheus_client.core import GaugeMetricFamily
 
-        queues, now = self._queue.queues(), time.time()
+        queues = self._queue.queues()
+        now = time.time()
         tasks = GaugeMetricFamily("recovery_tasks", "Tasks by queue and state.", labels=["queue", "state"])
         ages = GaugeMetricFamily(
             "recovery_oldest_waiting_seconds", "How long the oldest waiting task has been claimable.", labels=["queue"]

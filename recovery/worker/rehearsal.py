@@ -134,7 +134,8 @@ def _open_tasks(queue: Queue, groups: Sequence[Slots]) -> Iterator[tuple[Slots, 
 
 
 async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callable[[Attempt], _DryReplay]) -> Prediction:
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    ended = asyncio.Event()
     claim = _claim_on(task, worker.queue)
     attempt = Attempt(claim, slots.callee_of(claim), worker.execution_state.now(), lambda: False)
     if task.function is not None and attempt.callee.name is None and attempt.callee not in slots.callees:
@@ -163,7 +164,8 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
 
 def _claim_on(task: Task, queue: Queue) -> Claim:
     """Return what the next claim of a task would tell its handler."""
-    runtime, attempt = database_runtime(queue), task.attempts + (task.state != states.RUNNING)
+    runtime = database_runtime(queue)
+    attempt = task.attempts + (task.state != states.RUNNING)
     request = task if task.root is None else queue.task(task.root) or task
     return Claim(
         *(task.task_id, OWNER, NO_FENCE, attempt, task.payload, task.deadline, task.deadline),

@@ -101,7 +101,10 @@ class Replay:
         settings: Settings,
     ) -> None:
         self._spare_threads = spare_threads
-        self._queue, self._attempt, self._threads, self._slot_threads = queue, attempt, threads, slot_threads
+        self._queue = queue
+        self._attempt = attempt
+        self._threads = threads
+        self._slot_threads = slot_threads
         self.settings = settings
         self._stored: StoredSteps | None = None
         self._in_handlers: dict[int, tuple[Step, bool]] = {}
@@ -129,7 +132,8 @@ class Replay:
         """Find a step among the stored ones. A new one that waits raises Suspended. Run this in `guarded`."""
         yield from self._load()
         assert self._stored is not None
-        wanted, items = step.wanted, self._stored.reach(step.wanted, is_cleanup=bool(step.handled))
+        wanted = step.wanted
+        items = self._stored.reach(step.wanted, is_cleanup=bool(step.handled))
         if not items or items[0].step < FIRST_STEP:
             yield from self._begin(step, self._stored, items)
             return
@@ -140,7 +144,8 @@ class Replay:
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
         """Begin a step that has not been taken in this place. A kept one is moved there, and then replayed."""
-        wanted, number = step.wanted, stored.next_number
+        wanted = step.wanted
+        number = stored.next_number
         if wanted.name is not None:
             self._queue.runtime.check_named_steps()
         if kept:
@@ -153,12 +158,14 @@ class Replay:
             yield (beginning := self._submit(self._begin_once, new))
             beginning.result()
             self._remember(number, step, is_marked=new.is_cleanup)
-            step.new, self._once = new, step
+            step.new = new
+            self._once = step
             stored.next_number += 1
             return
         if self._is_short_of_time(new):
             stored.notes.append(StepNote(number, Note.SHORT_OF_TIME))
-        self.waits_for, self._last_handled = new, step.handled
+        self.waits_for = new
+        self._last_handled = step.handled
         raise handlers.Suspended
 
     def _remember(self, number: int, step: Step, *, is_marked: bool) -> None:
@@ -197,7 +204,8 @@ class Replay:
 
     def _store(self, step: Step) -> None:
         assert step.new is not None and self._stored is not None
-        new, (value,) = step.new, step.returned
+        new = step.new
+        (value,) = step.returned
         self._attempt.is_storing = True
         try:
             self._repeated(lambda: store_costs(self._queue, [self._attempt]))  # First: no later run reports them.
@@ -250,12 +258,15 @@ class Replay:
                 notes.append(StepNote(number, Note.UNMARKED if is_marked else Note.MARKED))
             if number > (anew_after or number) and (step.may_be_cleanup or anew_after in failed_steps(step.handled)):
                 notes.append(StepNote(number, Note.CLEANUP))
-        self._in_handlers, self._last_handled, self._once = {}, [], None
+        self._in_handlers = {}
+        self._last_handled = []
+        self._once = None
         return notes
 
     def _warn(self, notes: Sequence[StepNote]) -> None:
         more = f" Further warnings: {len(notes) - 1}." if len(notes) > 1 else ""
-        task, first = self._attempt.claim.task_id[:12], notes[0]
+        task = self._attempt.claim.task_id[:12]
+        first = notes[0]
         text = f"Warning: Task {task}, {step_title(first.step)}: {REMARKS[first.kind]}.{more} See: recovery show {task}"
         logger.warning("%s", printable(text))
 
@@ -302,7 +313,8 @@ class Replay:
     def _failure_of(self, error: Exception) -> Exception:
         if isinstance(error, Fenced):
             self._attempt.interrupted_at = time.monotonic()
-            self._attempt.interruption, self._attempt.was_interrupted = Interruption("lost", error.reason), True
+            self._attempt.interruption = Interruption("lost", error.reason)
+            self._attempt.was_interrupted = True
         if isinstance(error, Mismatch):
             remedy = RESTORE_CODE.format(task=_to_retry(self._attempt.claim))
             return handlers.Failed(error.summary, f"{error.details} {remedy}", retryable=False)
@@ -339,7 +351,8 @@ class Replay:
 
     def _check_own_lock(self) -> None:
         """Nobody would ever release it. Transactions that SQLAlchemy has not begun cannot be seen."""
-        task, runtime = self._attempt.claim.task_id[:12], self._queue.runtime
+        task = self._attempt.claim.task_id[:12]
+        runtime = self._queue.runtime
         if has_transaction_on(self._attempt, None if runtime.is_service else runtime.url):
             logger.warning("Warning: Task %s fails: %s. %s", task, OWN_LOCK, CLOSE_IT)
             raise handlers.Failed(OWN_LOCK, CLOSE_IT, retryable=False)

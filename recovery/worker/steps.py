@@ -69,11 +69,13 @@ class _Run:
         overlap = handlers.Failed(OUT_OF_ORDER, retryable=False)
         if self.is_in_step or not is_in_place:
             self.replay.fail(overlap)
-        self.is_in_step, self.replay.unfinished = True, overlap
+        self.is_in_step = True
+        self.replay.unfinished = overlap
         try:
             yield
         finally:
-            self.is_in_step, self.replay.unfinished = False, None
+            self.is_in_step = False
+            self.replay.unfinished = None
 
 
 class _Naming:
@@ -100,7 +102,8 @@ class _Naming:
         return wanted_steps.call(self._name, [message], self._run.replay.settings, is_single=True)
 
     def _wanted_once(self, function: partial[Any], *, is_strict: bool = False) -> WantedStep:
-        name, arguments = function_name(function), hash_arguments(function)
+        name = function_name(function)
+        arguments = hash_arguments(function)
         wanted = wanted_steps.once(self._name, name, arguments, self._run.replay.settings, is_strict=is_strict)
         wanted.subject = Subject.of(function)
         return wanted
@@ -115,7 +118,8 @@ class Steps(_Naming):
     """
 
     def __init__(self, replay: Replay, place: Callable[[], object] = threading.get_ident) -> None:
-        self._run, self._place = _Run(replay, place()), place
+        self._run = _Run(replay, place())
+        self._place = place
 
     def call(self, to: str | Message, payload: Payload | None = None, **options: Unpack[CallOptions]) -> Any:
         """Send a task to the queue `to`, wait for it, and return its result. Raises CallFailed if it does not succeed.
@@ -205,7 +209,8 @@ class Steps(_Naming):
         return value_of(self._take(partial(self._wanted_once, call), call)[0])
 
     def _take(self, wanted: Callable[[], WantedStep], function: Callable[[], Any] | None = None) -> list[StepItem]:
-        replay, failures = self._run.replay, self._run.handled_errors()
+        replay = self._run.replay
+        failures = self._run.handled_errors()
         with self._run.one_step(is_in_place=self._place() == self._run.place):
             with replay.guarded():
                 step = Step(wanted(), failures, function=function)
@@ -311,7 +316,8 @@ class AsyncSteps(_Naming):
         function: Callable[[], Any] | None = None,
     ) -> Coroutine[Any, Any, R]:
         """Without this check, a forgotten `await` would skip a question in silence."""
-        replay, failures = self._run.replay, self._run.handled_errors()
+        replay = self._run.replay
+        failures = self._run.handled_errors()
         if replay.unfinished is not None:
             replay.fail(replay.unfinished)
         # Behind a decorator, the handler's asyncio task did not exist yet when this object was made.

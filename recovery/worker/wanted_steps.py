@@ -85,7 +85,8 @@ def once(name: str | None, function: str, arguments: str, settings: Settings, *,
         return replace(new_steps.once_step(number, function, None, settings), value=None)
 
     step = WantedStep(StepKind.ONCE, _checked_name(name), [function], lambda: [function], build, arguments)
-    step.may_change, step.has_strict_arguments = True, is_strict
+    step.may_change = True
+    step.has_strict_arguments = is_strict
     return step
 
 

@@ -126,7 +126,9 @@ class Worker(FormerWorkerMethods):
         self._take_overrides()
         self.queues = self.execution_state.queues
         self._heartbeat = Heartbeat(self.execution_state, self.chores)
-        self._report, self.on_claim, self.on_stuck = report, on_claim, on_stuck
+        self._report = report
+        self.on_claim = on_claim
+        self.on_stuck = on_stuck
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
         """Run tasks until a stop signal arrives or `stop` is called.
@@ -177,7 +179,8 @@ class Worker(FormerWorkerMethods):
         with _own_event_loop() as loop, _interruptible():
             if has_hooks:
                 run_to_end(loop, self._start_hooks())
-            self._loop, self._stop_hooks = loop, deque(self.app.stop_hooks)
+            self._loop = loop
+            self._stop_hooks = deque(self.app.stop_hooks)
             scheduler = self._new_scheduler(loop, is_inline=is_inline, drain=drain, once=once)
             try:
                 if is_inline:

@@ -46,7 +46,8 @@ class Client:
     """Receives the agent's updates, and answers its requests for permission. It offers no files and no terminal."""
 
     def __init__(self, allowed_kinds: list[str], *, has_tools: bool) -> None:
-        self._allowed_kinds, self._has_tools = allowed_kinds, has_tools
+        self._allowed_kinds = allowed_kinds
+        self._has_tools = has_tools
         self._calls: dict[str, dict[str, Any]] = {}
         self.session: str | None = None
         """None until the prompt is sent: an agent that loads a session first repeats its history."""
@@ -69,7 +70,8 @@ class Client:
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
     ) -> schema.RequestPermissionResponse:
         """Choose only an option that holds once: agents write the others into the user's configuration."""
-        call, offered = self._merge_call(tool_call), {option.kind: option for option in reversed(options)}
+        call = self._merge_call(tool_call)
+        offered = {option.kind: option for option in reversed(options)}
         # The title of a command is the model's own text, so the title alone proves nothing.
         is_ours = self._has_tools and call["kind"] == "other" and OUR_TOOL.fullmatch(call["title"])
         choice = offered.get("allow_once") if is_ours or call["kind"] in self._allowed_kinds else None
@@ -95,14 +97,16 @@ class Turn:
     """Opens a session, and sends one prompt."""
 
     def __init__(self, options: argparse.Namespace, process: asyncio.subprocess.Process) -> None:
-        self._options, self._process = options, process
+        self._options = options
+        self._process = process
         self._client = Client(options.allow, has_tools=options.server is not None)
         self._agent = acp.connect_to_agent(cast("acp.Client", self._client), process.stdin, process.stdout)
         self._stage = "start"
 
     async def run(self, prompt: str) -> int:
         """Return the exit code. SIGTERM cancels the turn."""
-        client, process = self._client, self._process
+        client = self._client
+        process = self._process
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, setattr, client, "is_cancelled", True)
         talk = asyncio.create_task(self._talk(prompt))
@@ -128,7 +132,8 @@ class Turn:
             session = await asyncio.wait_for(self._open_session(), START_SECONDS)
             emit("session", session=session)
             await wait_until(self._has_listed_tools, TOOLS_SECONDS)
-            self._client.session, self._stage = session, "prompt"
+            self._client.session = session
+            self._stage = "prompt"
             text = schema.TextContentBlock(type="text", text=prompt)
             response = await self._agent.prompt(session_id=session, prompt=[text])
         except acp.RequestError as error:
@@ -247,8 +252,10 @@ async def main() -> NoReturn:
     parser.add_argument("--server", type=json.loads, help="how to start the server of our tools")
     parser.add_argument("--listed", help="the file in the run's folder that shows that the agent has our tools")
     split = sys.argv.index("--")
-    options, command = parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :]
-    prompt, pipe = sys.stdin.buffer.read().decode(), asyncio.subprocess.PIPE
+    options = parser.parse_args(sys.argv[1:split])
+    command = sys.argv[split + 1 :]
+    prompt = sys.stdin.buffer.read().decode()
+    pipe = asyncio.subprocess.PIPE
     logging.getLogger("acp").setLevel(logging.CRITICAL)  # It logs a traceback for each notification that we ignore.
     try:
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)

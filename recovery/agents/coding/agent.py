@@ -115,10 +115,13 @@ class AgentHandler:
         if check_copy and (check is None or repository is None):
             raise Misconfigured("--check-copy needs --check and --worktree.")
         self._fingerprint = content_hash(json.dumps(self._arguments))
-        self._queue, self._runs, self._name = queue, Runs(queue), Path(agent).name
+        self._queue = queue
+        self._runs = Runs(queue)
+        self._name = Path(agent).name
         self._instructions = instructions
         self._check = None if check is None else Check(self._runs, check, url_of(queue), check_copy)
-        self._folder, self._sends_to = Path(folder or ".").absolute(), list(sends_to)
+        self._folder = Path(folder or ".").absolute()
+        self._sends_to = list(sends_to)
         self._asks = checked_names(asks, "--ask") if asks else ()
         self._has_tools = bool(sends_to or asks)
         if self._has_tools:
@@ -126,7 +129,8 @@ class AgentHandler:
         self._repository = None if repository is None else checked_repository(repository)
 
     def _check_tools(self, purpose: str) -> None:
-        principal, setup = self._queue.settings.principal, self._profile.setup
+        principal = self._queue.settings.principal
+        setup = self._profile.setup
         if principal is None:
             raise Misconfigured(f"{purpose}, the agent needs a name: --as NAME.")
         if principal in self._asks:
@@ -257,10 +261,12 @@ class AgentHandler:
         if _started_with(run).get("step", FIRST_STEP) != conversation.next_step:
             return None  # Its step is stored, and the next turn is due.
         if (failed_check := failure_of(run)) is not None:
-            conversation.failed_check, conversation.was_interrupted = failed_check, False
+            conversation.failed_check = failed_check
+            conversation.was_interrupted = False
             self._settle(conversation, spending, run)
             return None
-        conversation.failed_check, conversation.was_interrupted = _started_with(run).get("failed_check"), True
+        conversation.failed_check = _started_with(run).get("failed_check")
+        conversation.was_interrupted = True
         if not run.name.startswith(run_prefix(claim)):
             self._settle(conversation, spending, run)
             return None
@@ -277,7 +283,8 @@ class AgentHandler:
 
         Raises Failed if it has stopped at a budget. Otherwise, raises Suspended if it has noted a step.
         """
-        report, steps = self._settle(conversation, spending, run), AgentSteps(run, self._sends_to, self._asks)
+        report = self._settle(conversation, spending, run)
+        steps = AgentSteps(run, self._sends_to, self._asks)
         if (session := _session_of(report, run)) is not None:
             conversation.record(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)

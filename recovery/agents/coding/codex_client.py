@@ -98,14 +98,17 @@ class Turn:
             launch_args_override=tuple(command), client_name="recovery", client_title="recovery", experimental_api=False
         )
         self._client = CodexClient(config, approval_handler=self._answer)  # Its default accepts everything.
-        self._stage, self._is_cancelled, self._is_completed = "start", False, False
+        self._stage = "start"
+        self._is_cancelled = False
+        self._is_completed = False
         self._ids: tuple[str, str] | None = None
 
     def run(self, prompt: str) -> int:
         """Return the exit code. SIGTERM interrupts the turn."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: setattr(self, "_is_cancelled", True))
-        limits, talk = in_background(self._report_limits), in_background(lambda: self._talk(prompt))
+        limits = in_background(self._report_limits)
+        talk = in_background(lambda: self._talk(prompt))
         until = time.monotonic() + START_SECONDS
         while talk.is_alive() and not self._is_cancelled:
             if self._stage != "turn" and time.monotonic() > until:
@@ -206,7 +209,8 @@ class Turn:
 
     def _answer(self, method: str, parameters: dict[str, Any] | None) -> dict[str, Any]:
         """Accept only for once, and refuse every request that `--allow` cannot name."""
-        kind, asked = APPROVALS.get(method, "other"), parameters or {}
+        kind = APPROVALS.get(method, "other")
+        asked = parameters or {}
         if kind in self._options.allow and not self._is_cancelled:
             return {"decision": "accept"}
         emit("denied", kind=kind, title=asked.get("command") or asked.get("reason") or asked.get("serverName") or kind)

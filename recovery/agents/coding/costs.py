@@ -30,8 +30,11 @@ class Spending:
     """The costs that one attempt learns of: those of its own runs, and of the run that an earlier attempt has left."""
 
     def __init__(self, queue: Queue, claim: Claim, conversation: Conversation, profile: Profile, name: str) -> None:
-        self._queue, self._claim, self._conversation = queue, claim, conversation
-        self._profile, self._name = profile, name
+        self._queue = queue
+        self._claim = claim
+        self._conversation = conversation
+        self._profile = profile
+        self._name = name
         self._costs: dict[str, float | None] = {}
 
     def begin(self, run: Path) -> None:
@@ -62,7 +65,8 @@ class Spending:
             return list(arguments)
         if cost.is_spent:
             raise Failed(cost.spent_reason(), retryable=False)
-        left, option = max(cost.budget_usd - (cost.usd or 0.0), BUDGET_USD_MIN), self._profile.budget_option
+        left = max(cost.budget_usd - (cost.usd or 0.0), BUDGET_USD_MIN)
+        option = self._profile.budget_option
         if option is None or _own_limit(arguments, option) <= left:
             return list(arguments)
         return [*arguments, option, f"{left:f}".rstrip("0").rstrip(".")]  # The last one counts.

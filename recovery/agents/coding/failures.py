@@ -27,8 +27,10 @@ WRONG_ARGUMENTS: Final = (
 
 def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
     """Return the pause if no task could have been done, else None. `output` is all that the agent has printed."""
-    profile, status = profile or PROFILES[name], report.status or 0
-    words, code = report.error or _plain_lines(output), report.error_code
+    profile = profile or PROFILES[name]
+    status = report.status or 0
+    words = report.error or _plain_lines(output)
+    code = report.error_code
     if code == TASK_REFUSED:
         return None
     is_refused = status in (HTTPStatus.PAYMENT_REQUIRED, HTTPStatus.TOO_MANY_REQUESTS)
@@ -91,7 +93,8 @@ def complains(output: str, any_of: Sequence[str]) -> bool:
 
 
 def _limit_reached(name: str, report: Report) -> Postponed:
-    reason, now = f"{name} has reached the limit of its account", time.time()
+    reason = f"{name} has reached the limit of its account"
+    now = time.time()
     if report.resets_at is None:
         return WorkerProblem(f"{reason}.", began=report.began)
     shortest, longest = LIMIT_SECONDS

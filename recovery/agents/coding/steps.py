@@ -102,7 +102,9 @@ class WaitingTools:
     """The MCP tools that note a step. `refusal` is the error that tells the agent why not."""
 
     def __init__(self, steps: AgentSteps, settings: Callable[[], Settings], refusal: type[Exception]) -> None:
-        self._steps, self._settings, self._refusal = steps, settings, refusal
+        self._steps = steps
+        self._settings = settings
+        self._refusal = refusal
 
     def offered(self) -> list[tuple[Callable[..., Any], str]]:
         """Return the tools that this agent may use, with their descriptions."""

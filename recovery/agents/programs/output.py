@@ -24,7 +24,8 @@ class Relay:
     """Follows the standard output and error of one run."""
 
     def __init__(self, folder: Path, *, has_events: bool) -> None:
-        self._output, self._errors = _Stream(folder / "output"), _Stream(folder / "errors")
+        self._output = _Stream(folder / "output")
+        self._errors = _Stream(folder / "errors")
         self._has_events = has_events
         self._unfinished = ""
         self._is_in_line = False
@@ -53,7 +54,8 @@ class _Stream:
     """A file that grows. The supervisor may cut off its beginning."""
 
     def __init__(self, file: Path) -> None:
-        self._file, self._offset = file, 0
+        self._file = file
+        self._offset = 0
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
 
     def read(self) -> str:
@@ -62,7 +64,8 @@ class _Stream:
                 with self._file.open("rb") as stream:
                     size = stream.seek(0, os.SEEK_END)
                     stream.seek(max(self._offset if self._offset <= size else 0, size - READ_BYTES_MAX))
-                    data, self._offset = stream.read(READ_BYTES_MAX), stream.tell()
+                    data = stream.read(READ_BYTES_MAX)
+                    self._offset = stream.tell()
                 return self._decoder.decode(data)
         return ""
 

@@ -129,12 +129,14 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
     except UnicodeError:
         raise ValueError("the --each file is not UTF-8 text") from None
     lines: list[tuple[int, bytes]] = []
-    number, end = 1, 0
+    number = 1
+    end = 0
     for line in LINE.finditer(content):
         if len(lines) == BATCH_MAX:
             raise ValueError(f"--each takes at most {BATCH_MAX} lines. Split them among several steps")
         newlines, returns, both = (content.count(ending, end, line.start()) for ending in (b"\n", b"\r", b"\r\n"))
-        number, end = number + newlines + returns - both, line.end()
+        number = number + newlines + returns - both
+        end = line.end()
         lines.append((number, line[0]))
     return lines
 

@@ -52,7 +52,8 @@ def prepare_steps(run: Path, search_path: str | None) -> None:
     quick = shlex.join([sys.executable, "-IS", step_commands.__file__])
     installed = shutil.which("recovery", path=search_path)
     full = shlex.join([str(Path(installed).absolute())] if installed else [sys.executable, "-P", "-m", "recovery"])
-    verbs, launcher = "|".join(step_commands.DESCRIPTIONS), run / "bin" / "recovery"
+    verbs = "|".join(step_commands.DESCRIPTIONS)
+    launcher = run / "bin" / "recovery"
     launcher.write_bytes(os.fsencode(f'#!/bin/sh\ncase $1 in {verbs}) exec {quick} "$@";; esac\nexec {full} "$@"\n'))
     launcher.chmod(0o700)
 
@@ -64,7 +65,9 @@ class ProgramSteps:
     """
 
     def __init__(self, run: Path, settings: Settings) -> None:
-        self._run, self._folder, self._settings = run, run / "steps", settings
+        self._run = run
+        self._folder = run / "steps"
+        self._settings = settings
         self._serving = self._serve()
         self._quick_polls = 0
         self._has_ended = False
@@ -147,20 +150,23 @@ class ProgramSteps:
         try:
             lines = [result_as_text(value["payload"] if is_one_event else value) for value in map(value_of, items)]
         except CallFailed as error:
-            self.failed_call, lines = error, []
+            self.failed_call = error
+            lines = []
             reply = {"code": FAILED_FOR_GOOD, "errors": f"Error: {error}\n"}
         if as_json:
             lines = [json.dumps({"result": None, "reason": None} | outcome_of(item)) for item in items]
         return reply | {"output": "".join(f"{line}\n" for line in lines)}
 
     def _once(self, request: dict[str, Any], number: int) -> Generator[None, None, Reply]:
-        name, (program, *arguments) = request.get("name"), request["command"]
+        name = request.get("name")
+        (program, *arguments) = request["command"]
         function = Path(program).name.encode(errors="replace")[:KEY_BYTES_MAX].decode(errors="ignore")
         hashed = hash_arguments(partial(print, *map(ascii, arguments)))
         step = yield from _looked_up(name, partial(wanted_steps.once, name, function, hashed, self._settings))
         if step.items:
             return {"output": result_as_text(value_of(step.items[0]))}
-        replay, file = current_replay(), (self._folder / str(number)).with_suffix
+        replay = current_replay()
+        file = (self._folder / str(number)).with_suffix
         self._running = step, file(".outcome")
         file(".run").touch()
         self._quick_polls = QUICK_POLLS

@@ -59,7 +59,8 @@ def main(folder: Path) -> None:
         why = reason_to_end(folder, run) or wait_for_place(folder, run)
         program = None if why else start(folder, run)
     except OSError as error:
-        why, cannot_start = error.strerror, True
+        why = error.strerror
+        cannot_start = True
     if program is not None:
         code, why = supervise(program, folder, run)
     (folder / "mcp.json").unlink(missing_ok=True)
@@ -151,9 +152,11 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
 
 def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
     """Return for how long no worker has been there. While this computer or this process sleeps, no time passes."""
-    seen_at, now = (folder / "alive").stat().st_mtime_ns, time.monotonic()
+    seen_at = (folder / "alive").stat().st_mtime_ns
+    now = time.monotonic()
     if seen_at != run.get("seen_at"):
-        run["seen_at"], run["silence"] = seen_at, 0.0
+        run["seen_at"] = seen_at
+        run["silence"] = 0.0
     run["silence"] += min(now - run.get("looked_at", now), 1.0)
     run["looked_at"] = now
     return float(run["silence"])
@@ -192,7 +195,8 @@ def living(mark: str, group: int, *, with_children: bool) -> list[int]:
         except OSError:
             return []
         return [-group] if group > 0 else []
-    parents, found = {}, set()
+    parents = {}
+    found = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(OSError):

@@ -217,7 +217,8 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
 
     `names` has their labels.
     """
-    task_ids, has_warned = list(names), False
+    task_ids = list(names)
+    has_warned = False
     with ProgressBar() as bar:
         for at in range(0, len(task_ids), RETRY_BATCH):
             bar.update(f"{at:,} of {len(task_ids):,} checked", at, len(task_ids))

@@ -20,7 +20,8 @@ class BegunCalls:
     """Warns of them when its block ends, below the command's own output."""
 
     def __init__(self, queue: Queue, *, is_bulk: bool) -> None:
-        self._queue, self._is_bulk = queue, is_bulk
+        self._queue = queue
+        self._is_bulk = is_bulk
         self._callers: set[str] = set()
         self._warnings: list[str] = []
 

@@ -162,7 +162,8 @@ class DeliverOptions(Options):
             print(text, file=output, flush=True)
 
         function = handlers.load(self.apply) if self.apply else None
-        questions, page_url = self.questions and target.webhook is not None, self._page_url()
+        questions = self.questions and target.webhook is not None
+        page_url = self._page_url()
         if questions and _is_local(page_url) and not _is_local(target.url):
             warning = f"The links to questions begin with {page_url}, which opens only on this computer."
             print(wrapped(f"Warning: {warning} Set the page's address with --page-url."), file=sys.stderr, flush=True)

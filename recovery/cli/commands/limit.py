@@ -46,7 +46,8 @@ class LimitOptions(Options):
             statuses = self._statuses(queue)
             if self.name is not None and (self.remove or self._has_limits()):
                 queue.limit(self.name, rate=self.rate, running=self.running, fair=self.fair)
-                before, statuses = str(statuses[0].limit or QueueLimit()), self._statuses(queue)
+                before = str(statuses[0].limit or QueueLimit())
+                statuses = self._statuses(queue)
                 if before not in (str(QueueLimit()), str(statuses[0].limit)):
                     print(f"Before: {before}", file=sys.stderr)
         for status in statuses:

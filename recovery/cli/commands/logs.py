@@ -64,7 +64,9 @@ class Printer:
     """Prints each part of a log once."""
 
     def __init__(self, *, as_json: bool) -> None:
-        self._as_json, self._last, self._is_in_line = as_json, Log(), False
+        self._as_json = as_json
+        self._last = Log()
+        self._is_in_line = False
 
     def print_news(self, log: Log) -> None:
         """Print what has changed since the last call."""
@@ -104,7 +106,8 @@ def say_what_it_waits_for(story: Explanation, printer: Printer) -> None:
 
 def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
     """Print output as it comes, and what the task waits for whenever it does not run. Return the exit code."""
-    state, last_next = RUNNING, ""
+    state = RUNNING
+    last_next = ""
     while True:
         # In this order: the last output is stored together with the end.
         story, log = call_with_retry(lambda: (queue.explain(task_id), queue.logs(task_id)))
@@ -116,5 +119,6 @@ def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
         # Between two looks, a suspended task can run and begin to wait for something else.
         if story.task.state not in (state, RUNNING) or (story.task.state == SUSPENDED and story.next != last_next):
             say_what_it_waits_for(story, printer)
-        state, last_next = story.task.state, story.next
+        state = story.task.state
+        last_next = story.next
         time.sleep(POLL_SECONDS if state == RUNNING else 4 * POLL_SECONDS)

@@ -109,5 +109,6 @@ def _what_follows(resolved: Resolved) -> str:
         return f"\nIts request continues as task {resolved.request[:ID_CHARACTERS]}."
     if not resolved.failed_calls:
         return ""
-    count, command = len(resolved.failed_calls), suggested("show", resolved.failed_calls[0][:ID_CHARACTERS])
+    count = len(resolved.failed_calls)
+    command = suggested("show", resolved.failed_calls[0][:ID_CHARACTERS])
     return f"\nFailed calls left in its request: {count}. Resolve them, or retry the request.\nThe next one: {command}"

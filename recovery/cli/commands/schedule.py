@@ -185,9 +185,13 @@ def describe(queue: Queue, schedule: Schedule, *, with_notes: bool = True) -> st
 def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tuple[str, str]]:
     try:
         cron = stored_times(schedule.cron, schedule.zone)
-        zone, words, warnings = checked_zone(schedule.zone), f": {cron.describe()}", list(cron.warnings())
+        zone = checked_zone(schedule.zone)
+        words = f": {cron.describe()}"
+        warnings = list(cron.warnings())
     except InvalidEnvelope:
-        zone, words, warnings = None, "", []
+        zone = None
+        words = ""
+        warnings = []
 
     def local(at: float) -> str:
         return datetime.fromtimestamp(at, zone or UTC).strftime(f"%Y-%m-%d %H:%M{':%S' if schedule.every else ''} %Z")

@@ -351,7 +351,8 @@ class Sending:
 
     def _store(self, entries: Sequence[Entry]) -> None:
         """Store messages in one transaction. If one is refused, find it by halving, and store those before it."""
-        envelopes, auth = [entry.envelope for entry in entries], AuthContext(str(self.queue.settings.principal))
+        envelopes = [entry.envelope for entry in entries]
+        auth = AuthContext(str(self.queue.settings.principal))
         try:
             is_one = len(entries) == 1
             acks = [self.queue.receive(envelopes[0], auth)] if is_one else self.queue.receive_all(envelopes, auth)

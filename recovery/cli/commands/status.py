@@ -25,7 +25,8 @@ from recovery.model.workload import deleted_early_note
 from recovery.operations.attention import LARGE_TASKS, pause_text
 
 NAMED_MAX = 5
-FUNCTIONS_MAX, GROUPS_MAX = 8, 3
+FUNCTIONS_MAX = 8
+GROUPS_MAX = 3
 Totals = Annotated[
     bool | None,
     typer.Option(
@@ -125,7 +126,8 @@ def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
     """Return the table of arrivals, endings and slots."""
     rows = [("LAST MINUTE", "ARRIVED", "ENDED", "BUSY SLOTS")]
     for flow in flows:
-        about, slots = "~" * flow.is_estimate, "" if flow.slots is None else f"{flow.busy_slots} of {flow.slots}"
+        about = "~" * flow.is_estimate
+        slots = "" if flow.slots is None else f"{flow.busy_slots} of {flow.slots}"
         rows.append((flow.queue, f"{about}{flow.arrived}", f"{about}{flow.ended}", slots))
     return ["", *table(rows, numbers=(1, 2, 3))] if flows else []
 
@@ -161,7 +163,8 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
     """Return the table of the workers, and their pauses."""
     if not workers:
         return ["No active workers: none has a recent heartbeat."]
-    rows, pauses = [("WORKER", "QUEUES", "SEEN", "WORKS ON")], []
+    rows = [("WORKER", "QUEUES", "SEEN", "WORKS ON")]
+    pauses = []
     for worker in workers:
         names = ", ".join(running_label(task, now) for task in map(queue.task, worker.claims[:NAMED_MAX]) if task)
         names = names if len(worker.claims) <= NAMED_MAX else f"{len(worker.claims)} tasks: {names}, …"

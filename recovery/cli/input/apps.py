@@ -80,8 +80,11 @@ class ServedApp:
         is_url_named: bool,
         on_start: Callable[[str], None],
     ) -> None:
-        self._name, self._queues, self._on_start = name, queues, on_start
-        self._flags, self._is_url_named = flags, is_url_named
+        self._name = name
+        self._queues = queues
+        self._on_start = on_start
+        self._flags = flags
+        self._is_url_named = is_url_named
         self._note = Note(PLACE_BYTES)
         self._app: App | None = None
         self._place: Place | None = None
@@ -229,7 +232,8 @@ class ServedApp:
         return list(dict.fromkeys(factory for factory in factories if callable(factory)))
 
     def _place_of(self, app: App) -> Place:
-        url, settings = self._flags.url if self._is_url_named else None, dict(app.database.settings)
+        url = self._flags.url if self._is_url_named else None
+        settings = dict(app.database.settings)
         if url is None and app.database.url is not None:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:

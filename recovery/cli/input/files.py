@@ -48,10 +48,12 @@ def open_input(name: str) -> AbstractContextManager[BufferedReader]:
 
 def text_chunks(stream: BufferedReader) -> Iterator[str]:
     """Yield text as it arrives. At bytes that are not text, yield what is before them, then raise InvalidEnvelope."""
-    data, has_ended = b"", False
+    data = b""
+    has_ended = False
     while len(data) < len(codecs.BOM_UTF32) and not has_ended:
         more = _read_available(stream)
-        data, has_ended = data + more, not more
+        data = data + more
+        has_ended = not more
     mark = next((mark for mark in BYTE_ORDER_MARKS if data.startswith(mark)), b"")
     encoding = BYTE_ORDER_MARKS.get(mark) or json.detect_encoding(data)
     decoder = codecs.getincrementaldecoder(encoding)()
@@ -84,7 +86,8 @@ def _is_readable(stream: BufferedReader, timeout_seconds: float | None) -> bool:
 
 def read_text(name: str, bytes_max: int) -> str:
     """Return all the text of a file, or of standard input for `-`. Raises InvalidEnvelope or Misconfigured."""
-    chunks, size_bytes = [], 0
+    chunks = []
+    size_bytes = 0
     try:
         with open_input(name) as stream:
             for chunk in text_chunks(stream):

@@ -48,9 +48,11 @@ class MessageReader:
     """Turns text into messages. After an error, `line` and `item` say where it is."""
 
     def __init__(self, defaults: dict[str, Any]) -> None:
-        self.line, self.item = 1, 0
+        self.line = 1
+        self.item = 0
         self._defaults = defaults
-        self._text, self._at = "", 0
+        self._text = ""
+        self._at = 0
 
     def batches(self, chunks: Iterable[str]) -> Iterator[list[Entry]]:
         """Yield the messages that are complete after each chunk. Raises InvalidEnvelope after the last good one."""
@@ -58,7 +60,8 @@ class MessageReader:
         for chunk in filter(None, chunks):
             text = chunk.removeprefix("\n") if ends_with_return else chunk
             ends_with_return = chunk.endswith("\r")
-            self._text, self._at = self._text[self._at :] + text.replace("\r\n", "\n").replace("\r", "\n"), 0
+            self._text = self._text[self._at :] + text.replace("\r\n", "\n").replace("\r", "\n")
+            self._at = 0
             yield from self._batch(has_ended=False)
             if len(self._text) - self._at > CHARACTERS_MAX:
                 raise InvalidEnvelope(

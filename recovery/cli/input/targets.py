@@ -71,7 +71,8 @@ def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
     for text in files:
         name, _, file = text.partition("=")
         if name not in names or not file:
-            name, file = "", text
+            name = ""
+            file = text
         if name in secrets:
             raise UsageError(
                 "secret_file", "Give each webhook one secret: --secret-file NAME=FILE, with the NAME of --to."

@@ -32,7 +32,8 @@ class WorkReporter:
     """Prints a line for each attempt. It reserves standard output for that: all else goes to standard error."""
 
     def __init__(self, config: PoolConfig, *, as_json: bool) -> None:
-        self._output, self._named_queues = reserve_output().fileno(), config.queues or ()
+        self._output = reserve_output().fileno()
+        self._named_queues = config.queues or ()
         self._describe = outcome_json if as_json else outcome_text
         self._is_silent = config.logs_json and not as_json  # The log has the same.
         self._has_times = not (config.drain or config.once or as_json)  # Who waits for the end needs no times.

@@ -36,7 +36,8 @@ def width() -> int:
 
 def cut(text: str, cells_max: int | None = None) -> str:
     """Make a line harmless, and cut it at this width, by default that of the terminal."""
-    text, cells_max = printable(text), width() if cells_max is None else cells_max
+    text = printable(text)
+    cells_max = width() if cells_max is None else cells_max
     return text if cell_len(text) <= cells_max else f"{set_cell_size(text, cells_max - 1)}…"
 
 
@@ -105,7 +106,8 @@ def quotation(text: str) -> Iterator[str]:
 
 
 def _parts(line: str, cells_max: int, indent_cells: int | None = None) -> Iterator[str]:
-    part, continuation = "", " " * (len(line) - len(line.lstrip(" ")) + 2 if indent_cells is None else indent_cells)
+    part = ""
+    continuation = " " * (len(line) - len(line.lstrip(" ")) + 2 if indent_cells is None else indent_cells)
     for word in UNBROKEN.findall(line):
         if part and cell_len(part + word) > cells_max:
             yield part

@@ -121,7 +121,8 @@ def enter_team(name: str, flags: dict[str, Any]) -> TeamFile:
     Raises Misconfigured only for a file that is not TOML. Other mistakes are in the result.
     """
     document = _document(name)
-    folder, errors = Path(name).absolute().parent, Mistakes()
+    folder = Path(name).absolute().parent
+    errors = Mistakes()
     shared = _shared_keys(document, flags, folder, errors)
     mistakes = [f"{name}: {key_of(WorkOptions, error.field)}: {error}" for error in errors]
     os.chdir(folder)
@@ -219,7 +220,9 @@ def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
 
 def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors: Mistakes) -> Member[Options] | None:
     """Return the member of a table, unless a key or a value is wrong."""
-    kind, name, is_stored = table.kind, table.name, table.kind in STORED
+    kind = table.kind
+    name = table.name
+    is_stored = table.kind in STORED
     if not is_stored and not (re.fullmatch(r"[\w -]+", name) and len(name.encode()) <= NAME_BYTES_MAX):
         errors.append(
             OptionError("", f"A name can have up to {NAME_BYTES_MAX} bytes of letters, digits, spaces, - and _.")

@@ -14,7 +14,8 @@ from rich.cells import cell_len, set_cell_size
 from recovery.model.encoding.display import harmless
 from recovery.worker.pool.processes import write_lines
 
-STANDARD_OUTPUT, STANDARD_ERROR = 1, 2
+STANDARD_OUTPUT = 1
+STANDARD_ERROR = 2
 READ_BYTES: Final = 65_536
 COLOURS: Final = (36, 32, 35, 34, 33)
 

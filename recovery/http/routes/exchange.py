@@ -131,7 +131,8 @@ def _read_cost(item: dict[str, Any], context: Context) -> RunCost:
 
 def _read_update(item: dict[str, Any], context: Context) -> Update:
     values = read_strictly(UPDATE_FIELDS, item, context)
-    claim, suspends = values["claim"], values["action"] is Action.SUSPEND
+    claim = values["claim"]
+    suspends = values["action"] is Action.SUSPEND
     values["then"] = following_messages(values.get("then", ()), claim.task_id, context.queue.settings)
     values["reason"] = safe_text(values.get("reason", ""))
     values["traceback"] = storable_traceback(values.get("traceback", "")) or None

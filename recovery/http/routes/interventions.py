@@ -77,7 +77,8 @@ async def retry(
     budget_usd: Annotated[float | None, BUDGET] = None,
 ) -> Response:
     """Retry a task that failed, was cancelled or expired."""
-    service, access = context.service, context.access
+    service = context.service
+    access = context.access
     await service.use_rate(access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
     ack = await service.call(context.queue.retry, task.task_id, by=actor(access), why=why, **options)

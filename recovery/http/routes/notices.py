@@ -26,7 +26,8 @@ routes: Final = Routes()
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
     """Whoever claims a notice can keep it from its person."""
-    people, access = checked_names(value, name), context.access
+    people = checked_names(value, name)
+    access = context.access
     if not access.operates and set(people) != {access.name}:
         raise Problem(403, f"This token may deliver only the questions to {access.name!r}.", name)
     return people
@@ -58,7 +59,8 @@ def claim_notice(
     worker: Annotated[str, WORKER.described("The name of the dispatcher.")] = "dispatcher",
 ) -> Response:
     """Claim the notice that has waited longest, among those of open questions."""
-    runtime, origin = context.queue.runtime, checked_page_url(page_url)
+    runtime = context.queue.runtime
+    origin = checked_page_url(page_url)
     runtime.add_notices(recipients)
     notice = runtime.claim_notice(owner_prefix(context.access) + worker, recipients, origin)
     return Response(status_code=204) if notice is None else Answer(asdict(_visible_part(notice, context)))

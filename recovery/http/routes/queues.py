@@ -65,7 +65,8 @@ def worked_queues(*, or_operator: bool = False) -> Parameter:
 @routes.add("GET", "/queues", {200: ("The queues.", list_of(QUEUE))})
 def list_queues(context: Context, with_ended: Annotated[bool, ENDED] = False) -> Response:
     """Count the tasks in the queues that your token may work on."""
-    access, statuses = context.access, context.queue.queues(with_ended=with_ended)
+    access = context.access
+    statuses = context.queue.queues(with_ended=with_ended)
     return Answer([asdict(status) for status in statuses if access.operates or status.queue in access.works_on])
 
 
@@ -77,7 +78,8 @@ async def claim(
     worker: Annotated[str, WORKER.described("The name of this worker.")] = "worker",
 ) -> Response:
     """Claim a task. Renew the claim before its lease expires, and use it to finish or fail the task."""
-    service, owner = context.service, owner_prefix(context.access) + worker
+    service = context.service
+    owner = owner_prefix(context.access) + worker
     await service.note_claiming(owner, queues)
 
     async def poll() -> Claim | None:

@@ -78,7 +78,8 @@ def message_schemas(attempts_max: int) -> dict[str, Schema]:
 )
 async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref("Message")))]) -> Response:
     """Send a message, or a list of messages that is stored atomically."""
-    service, access = context.service, context.access
+    service = context.service
+    access = context.access
     items = body if isinstance(body, list) else [body]
     if not 1 <= len(items) <= BATCH_MAX:
         raise Problem(422, f"A list must have 1 to {BATCH_MAX} messages.", limit=BATCH_MAX)

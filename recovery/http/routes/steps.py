@@ -119,9 +119,11 @@ WAITING_STEP: Final = routes.named("Step", fields_schema({**HEAD, **KINDS_FIELDS
 def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
     """Return the step with which a worker suspends its task. This can read the database."""
     if isinstance(item, dict) and "kept" in item and item.get("kind") in list(StepKind):
-        fields, build = {"kept": KEPT, **FIELDS_BY_KIND[StepKind.SLEEP]}, _kept_step
+        fields = {"kept": KEPT, **FIELDS_BY_KIND[StepKind.SLEEP]}
+        build = _kept_step
     elif isinstance(item, dict) and item.get("kind") in list(FIELDS_BY_KIND):
-        fields, build = dict(FIELDS_BY_KIND[item["kind"]]), _new_step
+        fields = dict(FIELDS_BY_KIND[item["kind"]])
+        build = _new_step
     else:
         raise Problem(422, f"step must be an object whose kind is one of {', '.join(FIELDS_BY_KIND)}.", "step")
     values = read_strictly({**HEAD, **fields, **IDENTITY}, item, context)
@@ -140,7 +142,8 @@ def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewSte
 
 
 def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    number, settings = values["number"], context.queue.settings
+    number = values["number"]
+    settings = context.queue.settings
     if values["kind"] == StepKind.SLEEP:
         return new_steps.sleep_step(number, values.get("seconds"))
     if values["kind"] == StepKind.WAIT:

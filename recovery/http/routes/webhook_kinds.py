@@ -52,7 +52,10 @@ class Incoming(ABC):
 
     def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
         assert webhook.secret
-        self.webhook, self._secret, self._request, self._bytes_max = webhook, webhook.secret, request, bytes_max
+        self.webhook = webhook
+        self._secret = webhook.secret
+        self._request = request
+        self._bytes_max = bytes_max
 
     def looks_like_delivery(self) -> bool:
         """Whether a wrong signature is worth a warning."""
@@ -166,7 +169,8 @@ class FromStandard(Incoming):
         now = time.time()
         signature = hmac.new(standard_key(self._secret), f"{self.delivery_id}.{signed_at}.".encode(), "sha256")
         data = await self._read_into(signature)
-        expected, claimed = b"v1," + base64.b64encode(signature.digest()), self._signing["webhook-signature"]
+        expected = b"v1," + base64.b64encode(signature.digest())
+        claimed = self._signing["webhook-signature"]
         if signed_at is None or not any(hmac.compare_digest(one, expected) for one in claimed.encode().split()):
             self._check_size(data)
             remedy = "Sign with the secret of this webhook, and the time in seconds since 1970."
@@ -177,7 +181,8 @@ class FromStandard(Incoming):
     def event(self, data: bytes) -> Event | Response:
         self._check_size(data)
         content = body = parse_json(data)
-        name, fields = _text(body, "type"), self.webhook.fields
+        name = _text(body, "type")
+        fields = self.webhook.fields
         is_mcp = MCP_HEADER in self._request.headers and isinstance(body, dict)
         if name == "verification" and _text(body, "challenge") and (is_mcp or len(body) == 2):
             return Answer({"challenge": body["challenge"]})
@@ -208,7 +213,8 @@ class FromStripe(Incoming):
         now = time.time()
         signature = hmac.new(self._secret.encode(), f"{signed_at}.".encode(), "sha256")
         data = await self._read_into(signature)
-        expected, claimed = signature.hexdigest().encode(), [value for name, _, value in items if name == "v1"]
+        expected = signature.hexdigest().encode()
+        claimed = [value for name, _, value in items if name == "v1"]
         if signed_at is None or not any(hmac.compare_digest(value.encode(), expected) for value in claimed):
             self._check_size(data)
             remedy = "Give the webhook the signing secret that Stripe shows for this endpoint."

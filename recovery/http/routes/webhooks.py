@@ -36,7 +36,8 @@ class WebhookApi:
     """Stores signed deliveries, and records those that it has to refuse."""
 
     def __init__(self, service: Service) -> None:
-        self._call, self._runtime = service.call, service.runtime
+        self._call = service.call
+        self._runtime = service.runtime
         self._last_read: dict[str, Webhook] = {}
         """With these, signatures are checked while the database is away."""
         self._unrecorded: dict[tuple[str, str], Refusal] = {}
@@ -47,13 +48,15 @@ class WebhookApi:
         return Route(PATH_PREFIX + "{name}", answering_errors(self._answer), methods=["POST"])
 
     async def _answer(self, request: Request) -> Response:
-        name, outage = request.path_params["name"], None
+        name = request.path_params["name"]
+        outage = None
         try:
             webhook = await self._find(name)
         except NO_ANSWER as error:
             if name not in self._last_read:
                 raise
-            webhook, outage = self._last_read[name], error
+            webhook = self._last_read[name]
+            outage = error
         if webhook.kind not in KINDS:
             logger.warning(TOO_NEW, name)
             raise Problem(503, TOO_NEW % name)

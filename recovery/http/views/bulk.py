@@ -68,7 +68,8 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
 
 async def act(site: Site, request: Request, access: Access) -> Response:
     """Retry, close or cancel the next batch."""
-    call, queue = site.service.call, site.service.queue
+    call = site.service.call
+    queue = site.service.queue
     fields: dict[str, Any] = await checked_form(request, CONFIRMED_BYTES_MAX)
     action, wanted = _checked(request, TaskFilter.from_texts(fields, number_of), access)
     fields |= {name: _count(fields, name) for name in ("total", "changed", "refused")}
@@ -79,7 +80,8 @@ async def act(site: Site, request: Request, access: Access) -> Response:
     fitting = (task.task_id for task in _chosen(queue, action, wanted, access, after))
     chosen = (task_id for task_id in fitting if action != "cancel" or task_id[:ID_CHARACTERS] in confirmed)
     task_ids = await call(lambda: list(islice(chosen, size + 1)))
-    has_more, is_held = len(task_ids) > size, False
+    has_more = len(task_ids) > size
+    is_held = False
     try:
         if task_ids:
             await _change(site, action, task_ids[:size], fields, access)
@@ -91,8 +93,10 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
     """Retry, close or cancel a batch, and note the outcome in the fields of the next form."""
-    call, queue = site.service.call, site.service.queue
-    by, why = actor(access), fields.get("why")
+    call = site.service.call
+    queue = site.service.queue
+    by = actor(access)
+    why = fields.get("why")
     if action == "cancel":
         fields["changed"] += await call(lambda: sum(queue.cancel(task_id, by, why) for task_id in task_ids))
         return
@@ -127,7 +131,8 @@ def _close(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> lis
 
 
 def _checked(request: Request, wanted: TaskFilter, access: Access) -> tuple[str, TaskFilter]:
-    action, own = request.path_params["action"], own_filter(wanted, access)
+    action = request.path_params["action"]
+    own = own_filter(wanted, access)
     if action not in ACTION_STATES or own is None or (action == "close" and not access.operates):
         raise Problem(404, NOT_FOUND)
     if not wanted.arguments() or wanted.state not in ACTION_STATES[action]:

@@ -33,7 +33,8 @@ async def show(site: Site, request: Request, access: Access) -> Response:
 
 async def send(site: Site, request: Request, access: Access) -> Response:
     """Store the message, or show the form again with what was typed."""
-    fields, any_queue = await checked_form(request, BODY_BYTES_MAX), access.token_id in site.linked
+    fields = await checked_form(request, BODY_BYTES_MAX)
+    any_queue = access.token_id in site.linked
     to = fields.get("to", "")
     # The same form with the same content is a duplicate. After Back and an edit, it is a new task.
     message_id = fields.get("message_id") or content_hash(json.dumps(fields, sort_keys=True))[:24]

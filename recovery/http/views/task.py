@@ -69,10 +69,13 @@ def can_resolve(task: Task) -> bool:
 
 async def act(site: Site, request: Request, access: Access) -> Response:
     """Do what a button says."""
-    call, queue = site.service.call, site.service.queue
+    call = site.service.call
+    queue = site.service.queue
     task = await site.service.find_visible(request.path_params["task"], access)
     fields = await checked_form(request, BODY_BYTES_MAX)
-    task_id, by, why = task.task_id, actor(access), fields.get("why")
+    task_id = task.task_id
+    by = actor(access)
+    why = fields.get("why")
     match fields.get("do"):
         case "retry":
             check_may_send(task, access)

@@ -46,7 +46,9 @@ def printable(value: object) -> object:
 
 def with_links(text: str) -> Markup:
     """Return a text in which each https:// address is a link. That shows the whole address, with its host in bold."""
-    text, parts, end = harmless(text), [], 0
+    text = harmless(text)
+    parts = []
+    end = 0
     for match in ADDRESS.finditer(text):
         if address := PLAIN_ADDRESS.fullmatch(_without_punctuation(match[0])):
             parts += [text[end : match.start()], LINK.format(address[0], address["host"], address["rest"])]
@@ -61,7 +63,8 @@ def _without_punctuation(address: str) -> str:
 
 def is_long(question: Task) -> bool:
     """Whether a question would take too much of the overview."""
-    text, choices = question.payload["question"], question.payload["choices"]
+    text = question.payload["question"]
+    choices = question.payload["choices"]
     return len(text) + sum(map(len, choices)) > 400 or text.count("\n") > 5 or len(choices) > 6
 
 
@@ -78,5 +81,6 @@ def prose_and_json(value: Any, key: str) -> tuple[str, str]:
     if isinstance(value, str) and value:
         return value, ""
     if isinstance(value, dict) and isinstance(value.get(key), str) and value[key]:
-        prose, value = value[key], {name: item for name, item in value.items() if name != key}
+        prose = value[key]
+        value = {name: item for name, item in value.items() if name != key}
     return prose, "" if prose and not value else json.dumps(value, ensure_ascii=False, indent=2)

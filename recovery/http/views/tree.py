@@ -43,11 +43,13 @@ def tree_of(chain: Sequence[Task], now: float) -> Tree:
         width = max(100 * (end - begin) / seconds, BAR_PERCENT_MIN)
         return round(min(100 * (begin - start) / seconds, 100 - width), 2), round(width, 2)
 
-    children, branches = children_by_parent(chain), []
+    children = children_by_parent(chain)
+    branches = []
     stack = [(task, 0) for task in reversed(children[None])]  # A chain can be too deep for recursion.
     while stack:
         task, depth = stack.pop()
-        end, claim = task.ended_at or now, task.started_at
+        end = task.ended_at or now
+        claim = task.started_at
         work = bar(claim, end) if claim is not None and task.state in (RUNNING, DONE, FAILED) else None
         branches.append(Branch(task, depth, end - task.received_at, cost_of([task]), bar(task.received_at, end), work))
         stack += [(child, depth + (child.retry_of is None)) for child in reversed(children.get(task.task_id, []))]

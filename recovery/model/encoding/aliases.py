@@ -29,7 +29,8 @@ def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
 
 def with_input_names(value: Any, kind: Any) -> Any:
     """Return a JSON value with its keys as the type reads them. A key that it reads already comes first."""
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if not isinstance(value, dict | list):
         return value
     if origin is Annotated:
@@ -54,7 +55,8 @@ def _renamed(value: Any, kind: type) -> Any:
         return with_input_names(value, _fields(kind)[0].annotation)
     if not isinstance(value, dict):
         return value
-    renamed, taken = dict(value), {name for one in _fields(kind) for name in one.input_names}
+    renamed = dict(value)
+    taken = {name for one in _fields(kind) for name in one.input_names}
     for one in _fields(kind):
         name = next((name for name in one.input_names if name in value), None)
         if name is None and one.input_names and one.output_name in value and one.output_name not in taken:

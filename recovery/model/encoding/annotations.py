@@ -42,7 +42,10 @@ class MismatchError(Exception):
 
     def __init__(self, fields: str, details: str, location: tuple[int | str, ...] = (), rule: str = "") -> None:
         super().__init__(fields)
-        self.fields, self.details, self.location, self.rule = fields, details, location, rule
+        self.fields = fields
+        self.details = details
+        self.location = location
+        self.rule = rule
 
 
 class Reader:
@@ -187,7 +190,8 @@ def type_name(annotation: Any) -> str:
 
 
 def _is_json_type(kind: Any) -> bool:
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    origin = get_origin(kind) or kind
+    arguments = get_args(kind)
     if origin is Literal:
         return all(type(choice) in _SCALARS for choice in arguments)
     if origin is dict and arguments and arguments[0] not in (str, Any):
@@ -199,7 +203,8 @@ def _is_json_type(kind: Any) -> bool:
 
 def _misfit(value: Any, kind: Any) -> tuple[int | str, ...] | None:
     """Return the indexes and keys that lead to the first value that does not fit, or None if all do."""
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    origin = get_origin(kind) or kind
+    arguments = get_args(kind)
     if origin is Literal:
         return None if value in arguments else ()
     if origin in (Union, UnionType):
@@ -278,7 +283,8 @@ def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
         members = {name: _for_pydantic(hint, (*inside, kind)) for name, hint in hints.items()}
         optional = {name: typing_extensions.NotRequired[members[name]] for name in kind.__optional_keys__}
         return typing_extensions.TypedDict(kind.__name__, members | optional)  # type: ignore[operator]
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     converted = tuple(_for_pydantic(argument, inside) for argument in arguments)
     if all(new is old for new, old in zip(converted, arguments, strict=True)):
         return kind

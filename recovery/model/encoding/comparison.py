@@ -58,11 +58,14 @@ def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
     path = ""
     for step in location:
         if isinstance(value, list | tuple) and isinstance(step, int) and step < len(value):
-            path, value = f"{path}[{step}]", value[step]
+            path = f"{path}[{step}]"
+            value = value[step]
         elif isinstance(value, dict) and step in value:
-            path, value = path + ANY_KEY, value[step]
+            path = path + ANY_KEY
+            value = value[step]
         elif isinstance(step, str) and step in (field_names(value) or ()):
-            path, value = f"{path}.{step}", getattr(value, step, None)
+            path = f"{path}.{step}"
+            value = getattr(value, step, None)
     return path, value
 
 

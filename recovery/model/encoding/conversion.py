@@ -36,7 +36,8 @@ class Conversion:
     """
 
     def __init__(self, field: str, values_max: int, *, must_arrive: bool = False) -> None:
-        self._field, self._must_arrive = field, must_arrive
+        self._field = field
+        self._must_arrive = must_arrive
         self._values_left = values_max
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
@@ -64,7 +65,8 @@ class Conversion:
             return self._dumped(value)
         if is_model(value):
             self._load_row(value)
-            value, in_dataclass = {member.name: getattr(value, member.name, None) for member in fields(value)}, True
+            value = {member.name: getattr(value, member.name, None) for member in fields(value)}
+            in_dataclass = True
         elif in_dataclass:
             value = self._form(value)
         if type(value) is dict:

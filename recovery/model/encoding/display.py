@@ -58,7 +58,8 @@ def _shown(match: re.Match[str]) -> str:
 
 def _is_spelling(match: re.Match[str]) -> bool:
     """Whether invisible characters stand in a script that needs them. Within ASCII, they only make look-alikes."""
-    text, (start, end) = match.string, match.span()
+    text = match.string
+    (start, end) = match.span()
     if end - start > _INVISIBLE_RUN_MAX:
         return False
     if re.search(f"[{_DIRECTION_MARKS}]", match[0]):

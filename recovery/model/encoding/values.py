@@ -95,7 +95,8 @@ def _mismatch_problem(value: Any, annotation: Any, name: str, mismatch: Mismatch
 
 
 def _difference_problem(change: Change, annotation: Any, name: str) -> str:
-    sent, arrived = type(change.sent).__name__, type(change.arrived).__name__
+    sent = type(change.sent).__name__
+    arrived = type(change.arrived).__name__
     kinds = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
     if not change.path and sent != arrived and type(change.arrived) in [get_origin(kind) or kind for kind in kinds]:
         return f"must be {type_name(annotation)}, not {sent}"

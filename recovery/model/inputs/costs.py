@@ -45,7 +45,8 @@ class RequestCost:
 
     def spent_reason(self) -> str:
         """Return why a task fails once the budget is spent."""
-        cost, budget = dollars(self.usd or 0.0), dollars(self.budget_usd or 0.0)
+        cost = dollars(self.usd or 0.0)
+        budget = dollars(self.budget_usd or 0.0)
         return f"budget spent: the request has cost {cost}, and its budget is {budget}"
 
     def __str__(self) -> str:

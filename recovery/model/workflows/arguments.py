@@ -103,7 +103,8 @@ def as_json(value: object, field: str) -> Any:
 
 def type_name(value: object) -> str:
     """Name the type of a value and, in a list or a dict, that of the first member which has no form in JSON."""
-    name, plain = type(value).__name__, (str, int, float, bool, type(None), list, dict)
+    name = type(value).__name__
+    plain = (str, int, float, bool, type(None), list, dict)
     try:
         level = [as_json(value, "value")]
     except InvalidEnvelope:
@@ -123,7 +124,8 @@ class _RowsByIdentity(Conversion):
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
         if (identity := _identity_of(value)) is not None:
-            self.has_rows, value = True, identity
+            self.has_rows = True
+            value = identity
         return super().plain(value, levels, in_dataclass=in_dataclass)
 
 

@@ -27,7 +27,8 @@ class Mismatch(Exception):
 
     def __init__(self, summary: str, details: str) -> None:
         super().__init__(summary)
-        self.summary, self.details = summary, details
+        self.summary = summary
+        self.details = details
 
 
 @dataclass(eq=False)
@@ -104,12 +105,14 @@ class StoredSteps:
         self._note_skipped_cleanups()
 
     def _note_skipped_cleanups(self) -> None:
-        skipped, self._cleanups = [number for number in self._cleanups if number in self._ahead], []
+        skipped = [number for number in self._cleanups if number in self._ahead]
+        self._cleanups = []
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
     def _note_if_incomparable(self, wanted: WantedStep, subject: Subject, items: Items) -> None:
         """If only their order tells two steps apart, a replay may give one the result of the other."""
-        function, arguments = (wanted.targets[0], subject.code), wanted.arguments or ""
+        function = (wanted.targets[0], subject.code)
+        arguments = wanted.arguments or ""
         for hashed in hashes_in(arguments):
             number, earlier = self._incomparable.get((*function, hashed), (0, subject))
             if subject.may_differ_from(earlier):
@@ -228,7 +231,8 @@ class StoredSteps:
 
 def _differs(number: int, items: Items, wanted: WantedStep) -> Mismatch:
     """Say how a step differs from the stored one, without any payload."""
-    before, now = _stored(items), _described(wanted.kind, wanted.targets)
+    before = _stored(items)
+    now = _described(wanted.kind, wanted.targets)
     change = f"{before} has other arguments now" if before == now else f"it was {before}, and is now {now}"
     if items[0].is_cleanup:
         advice = (

@@ -89,7 +89,8 @@ class WebhookRepository(Repository):
 
     def all(self) -> list[Webhook]:
         """Return all webhooks by name, with their refusals and without their secrets."""
-        webhooks, refusals = self.tables.webhooks, self.refusals()
+        webhooks = self.tables.webhooks
+        refusals = self.refusals()
         rows = self.fetch(WebhookRow, sa.select(webhooks.c.name, webhooks.c.options).order_by(webhooks.c.name))
         return [_webhook(row, refused=tuple(refusals.get(row.name, ()))) for row in rows]
 
@@ -160,7 +161,8 @@ class WebhookRepository(Repository):
 
     def _stored_under(self, digest: str) -> str | None:
         """Return the id of the task or event that has this digest."""
-        digests, inbox = self.tables.webhook_digests, self.tables.inbox
+        digests = self.tables.webhook_digests
+        inbox = self.tables.inbox
         stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
         return self.execute(stored.where(digests.c.digest == digest)).scalar()
 

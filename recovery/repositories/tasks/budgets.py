@@ -30,7 +30,8 @@ class BudgetRepository(Repository):
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:
         """Store what runs have cost, also if their claims have ended. A repeat changes nothing, and no cost falls."""
-        table, insert = self.tables.costs, self.backend.insert_new(self.tables.costs, "root", "run")
+        table = self.tables.costs
+        insert = self.backend.insert_new(self.tables.costs, "root", "run")
         for cost in sorted(costs, key=lambda cost: cost.run):  # In one order, so that two reports never deadlock.
             claim = cost.claim
             task = self.execute(_claimed_task(self.tables), task_id=claim.task_id, owner=claim.owner).first()
@@ -72,14 +73,16 @@ def rounded(usd: float | None) -> float | None:
 
 def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
     """Select the budget of a task's request, in a query of the inbox. `own` is the task's own column."""
-    root, first = tables.inbox.c.root, tables.tasks.alias("first_task")
+    root = tables.inbox.c.root
+    first = tables.tasks.alias("first_task")
     of_root = sa.select(first.c.budget_usd).where(first.c.number == root).scalar_subquery()
     return sa.case((root.is_(None), own), else_=of_root).label("budget_usd")
 
 
 def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
     """Select what the runs of a task have cost, in a query of the inbox."""
-    costs, inbox = tables.costs, tables.inbox
+    costs = tables.costs
+    inbox = tables.inbox
     is_its = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)
     return [
         sa.select(sa.func.sum(costs.c.usd)).where(*is_its).label("cost_usd"),
@@ -89,7 +92,8 @@ def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
 
 @cache
 def _requests(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
-    inbox, tasks = tables.inbox, tables.tasks
+    inbox = tables.inbox
+    tasks = tables.tasks
     root = sa.func.coalesce(inbox.c.root, inbox.c.number)
     budget = sa.select(tasks.c.budget_usd).where(tasks.c.number == root).label("budget_usd")
     return sa.select(inbox.c.number, root.label("root"), budget).where(
@@ -100,7 +104,10 @@ def _requests(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
 @cache
 def _claimed_task(tables: Tables) -> sa.Select[Any]:
     """Select the task `:task_id` if `:owner` has ever claimed it. A claim can be guessed."""
-    inbox, tasks, journal, owner = tables.inbox, tables.tasks, tables.journal, sa.bindparam("owner", type_=sa.Text)
+    inbox = tables.inbox
+    tasks = tables.tasks
+    journal = tables.journal
+    owner = sa.bindparam("owner", type_=sa.Text)
     last = sa.select(tasks.c.owner).where(tasks.c.number == inbox.c.number).scalar_subquery()
     is_its = (journal.c.number == inbox.c.number, journal.c.subject == TASK, journal.c.owner == owner)
     earlier = sa.select(journal.c.owner).where(*is_its).limit(1).scalar_subquery()
@@ -117,7 +124,8 @@ def _raise_cost(costs: sa.Table) -> sa.Update:
 
 @cache
 def _sums(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
-    costs, inbox = tables.costs, tables.inbox
+    costs = tables.costs
+    inbox = tables.inbox
     task_id = sa.select(inbox.c.task_id).where(inbox.c.number == costs.c.number).scalar_subquery()
     unknown_runs = (sa.func.count() - sa.func.count(costs.c.usd)).label("unknown_runs")
     sums = sa.select(costs.c.root, sa.func.sum(costs.c.usd).label("usd"), unknown_runs)

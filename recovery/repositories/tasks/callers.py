@@ -50,7 +50,8 @@ class CallerRepository(Repository):
 
     def ended_with_open_calls(self) -> Sequence[int]:
         """Return the numbers of the tasks that have ended, and still have open calls."""
-        tasks, caller = self.tables.tasks, self.tables.tasks.alias("caller")
+        tasks = self.tables.tasks
+        caller = self.tables.tasks.alias("caller")
         ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
         callers = sa.select(tasks.c.caller).where(_is_open_call(tasks), ended_at.is_not(None)).distinct()
         return self.execute(callers).scalars().all()

@@ -78,10 +78,13 @@ class CancellationRepository(Repository):
             return []
         while (earlier := self.lookups.stored(retried_task_id(first.message_id) or "")) is not None:
             first = earlier
-        inbox, tasks, root = self.tables.inbox, self.tables.tasks, first.root or first.number
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
+        root = first.root or first.number
         ended_at = sa.select(tasks.c.ended_at).where(tasks.c.number == inbox.c.number).label("ended_at")
         chain = sa.select(inbox.c.number, inbox.c.parent, inbox.c.task_id, inbox.c.message_id, ended_at)
-        ends, task_ids = {first.number: first.ended_at}, {first.task_id}
+        ends = {first.number: first.ended_at}
+        task_ids = {first.task_id}
         for row in sorted(self.fetch(DescendantRow, chain.where(inbox.c.root == root)), key=lambda row: row.number):
             if row.parent in ends or retried_task_id(row.message_id) in task_ids:
                 ends[row.number] = row.ended_at

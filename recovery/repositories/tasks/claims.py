@@ -105,7 +105,8 @@ class ClaimRepository(Repository):
 
     def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
         """Search each limited queue by itself and the others together, and claim the tasks that come first."""
-        limits, with_isolated = self.limits.lock_for_starts(wanted.queues), wanted.with_isolated
+        limits = self.limits.lock_for_starts(wanted.queues)
+        with_isolated = wanted.with_isolated
         self.limited.update(limits)
         counts: dict[tuple[str, ...], int] = {
             (queue,): min(wanted.limit, row.starts())
@@ -129,10 +130,12 @@ class ClaimRepository(Repository):
 
     def _lock_more(self, search: Search, result: SearchResult) -> SearchResult:
         """Lock further tasks until there are enough: in lower priorities, and then before the bookmark."""
-        rows, has_updated = result.rows, False
+        rows = result.rows
+        has_updated = False
         while len(rows) < search.limit:
             if result.has_overdue and not (has_updated or rows):  # Their tasks may come first, or free a slot.
-                has_updated, has_more = True, self.leases.try_to_update_overdue(self._update_overdue)
+                has_updated = True
+                has_more = self.leases.try_to_update_overdue(self._update_overdue)
                 if has_more and not result.is_limited and self.execute(has_many_in_time(self.tables)).first() is None:
                     wanted = search.parameters() | {"queues": json.dumps(search.queues)}
                     rows = self.fetch(SearchRow, tasks_in_time(self.tables, self.connection.dialect.name), **wanted)

@@ -114,7 +114,8 @@ class EndingRepository(Repository):
         """
         families = [self._children(row.task_id, then) for row, _, then in finished if then]
         if families and not are_keys_locked:
-            held, wanted = held_by(item.row for item in finished), keys_of(itertools.chain(*families))
+            held = held_by(item.row for item in finished)
+            wanted = keys_of(itertools.chain(*families))
             if held and wanted - held:
                 # Together, and so in one order: the holder of a wanted key may be sending to a held one.
                 KeyRepository(self.unit).lock(held | wanted)
@@ -253,7 +254,8 @@ class EndingRepository(Repository):
 
     def _has_sent(self, parent: StoredTaskRow, then: Sequence[NewMessage]) -> bool:
         """Whether exactly these messages were sent at the end of a task."""
-        inbox, tasks = self.tables.inbox, self.tables.tasks
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
         children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(
             inbox.c.root == (parent.root or parent.number),
             inbox.c.parent == parent.number,

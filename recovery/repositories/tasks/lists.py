@@ -62,7 +62,9 @@ class ListRepository(Repository):
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
         """Count the tasks that fit, up to one more than `COUNTED_MAX`."""
-        tasks, inbox, journal = self.tables.tasks, self.tables.inbox, self.tables.journal
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
+        journal = self.tables.journal
         conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
         if not with_retried:
             retry = sa.select(journal.c.number).where(journal.c.number == tasks.c.number, journal.c.subject == RETRY)
@@ -95,11 +97,13 @@ class ListRepository(Repository):
         count = total = 0
         with self.execute(self._page(wanted, newest, limit, after).with_only_columns(size)) as sizes:
             while total < bytes_max and (row := sizes.fetchone()) is not None:
-                count, total = count + 1, total + row[0]
+                count = count + 1
+                total = total + row[0]
         return count
 
     def _page(self, wanted: TaskFilter, newest: bool, limit: int, after: Task | None) -> sa.Select[Any]:
-        tasks, inbox = self.tables.tasks, self.tables.inbox
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
         conditions = [_condition(self.tables, name, value) for name, value in wanted.arguments().items()]
         if after is not None:
             last: Any = sa.select(inbox.c.number).where(inbox.c.task_id == after.task_id).scalar_subquery()
@@ -122,7 +126,8 @@ def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool)
 
 def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
     """Return one criterion of a filter as SQL."""
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     condition: sa.ColumnElement[bool]
     match name:
         case "state":

@@ -61,7 +61,8 @@ class LookupRepository(Repository):
 
     def running_ids(self, task_ids: Sequence[str]) -> set[str]:
         """Return those of these tasks that are running."""
-        inbox, tasks = self.tables.inbox, self.tables.tasks
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
         state = sa.select(tasks.c.state).where(tasks.c.number == inbox.c.number).scalar_subquery()
         is_named = is_among(inbox.c.task_id, "task_ids", is_one=len(task_ids) == 1)
         running = sa.select(inbox.c.task_id).where(is_named, state == states.RUNNING)
@@ -69,7 +70,8 @@ class LookupRepository(Repository):
 
     def checkpoint_of(self, task_id: str) -> Any:
         """Return the checkpoint of a task, or None."""
-        checkpoints, inbox = self.tables.checkpoints, self.tables.inbox
+        checkpoints = self.tables.checkpoints
+        inbox = self.tables.inbox
         number = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).scalar_subquery()
         return json.loads(
             self.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == number)).scalar() or "null"
@@ -94,7 +96,8 @@ class LookupRepository(Repository):
         sender = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
         if sender is None or not is_text_key(identity):
             return identity
-        inbox, own_id = self.tables.inbox, canonical.task_id(sender, identity)
+        inbox = self.tables.inbox
+        own_id = canonical.task_id(sender, identity)
         is_named = is_among(inbox.c.task_id, "task_ids", is_one=False)
         named = sa.select(inbox.c.task_id, inbox.c.sender).where(is_named)
         rows = self.execute(named, **among_parameter("task_ids", [identity, own_id]))

@@ -65,7 +65,8 @@ class NewRetryRepository(Repository):
         for row in rows:
             expires_in = spans[row.task_id] if retry.expires_in is None else retry.expires_in
             message = messages[row.number] = retried(stored[row.task_id], expires_in)
-            message.run_at, message.caller = plans[row.task_id].start_time(), caller
+            message.run_at = plans[row.task_id].start_time()
+            message.caller = caller
         reason = None if retry.why is None else safe_text(retry.why)
         JournalEntryRepository(self.unit).add_actions(RETRY, rows, retry.by, reason)
         MessageRepository(self.unit).receive(list(messages.values()))
@@ -170,7 +171,8 @@ class RetriedStepRepository(Repository):
 
     def last_calls(self, numbers: Sequence[int]) -> dict[int, list[str]]:
         """Return the task ids of the calls in the last step of each task that has any."""
-        steps, other = self.tables.steps, self.tables.steps.alias("other")
+        steps = self.tables.steps
+        other = self.tables.steps.alias("other")
         last = sa.select(sa.func.max(other.c.step)).where(other.c.number == steps.c.number).scalar_subquery()
         items = sa.select(steps.c.number, steps.c.called).where(self._of(numbers), steps.c.step == last)
         calls: dict[int, list[str]] = {}
@@ -181,7 +183,8 @@ class RetriedStepRepository(Repository):
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
         """Return the tasks with steps from whose chain `purge` has begun to delete calls."""
-        steps, inbox = self.tables.steps, self.tables.inbox
+        steps = self.tables.steps
+        inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)
         is_first = (steps.c.step == FIRST_STEP) & (steps.c.item == 0)
         stepped = sa.select(steps.c.number, root.label("root")).where(self._of(numbers), is_first)
@@ -189,7 +192,8 @@ class RetriedStepRepository(Repository):
         return {row.number for row in rows if self._has_deleted_call(row.root)}
 
     def _has_deleted_call(self, root: int) -> bool:
-        steps, inbox = self.tables.steps, self.tables.inbox
+        steps = self.tables.steps
+        inbox = self.tables.inbox
         chain = self.execute(sa.select(inbox.c.number, inbox.c.task_id).where(inbox.c.root == root)).all()
         numbers = [root, *(row.number for row in chain)]
         called = self.execute(sa.select(steps.c.called).where(self._of(numbers)), **among_parameter("numbers", numbers))

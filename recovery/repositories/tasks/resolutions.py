@@ -33,7 +33,8 @@ class ResolutionRepository(Repository):
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
         """Give a task a result, in canonical JSON, or close it if that is None."""
-        name, reason = self._operator(by), None if why is None else safe_text(why)
+        name = self._operator(by)
+        reason = None if why is None else safe_text(why)
         named = self.lookups.existing(task_id)
         # As in a retry, the request is locked before its calls.
         request_id = self.lookups.request_of(task_id).task_id
@@ -101,7 +102,8 @@ class ResolutionRepository(Repository):
         """Store a retry of a locked task that is done at once, and return its id."""
         old = self.lookups.existing(row.task_id)
         message = retried(old, EXPIRES_IN)
-        message.result, message.caller = result, None if old.caller_id is None else self.lookups.existing(old.caller_id)
+        message.result = result
+        message.caller = None if old.caller_id is None else self.lookups.existing(old.caller_id)
         self.journal.add_action(RETRY, row, by, why)
         MessageRepository(self.unit).receive([message])
         self.journal.add_action(RESOLVE, self.lookups.existing(message.task_id), by, why)

@@ -145,7 +145,8 @@ def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) ->
     """Say why a bulk retry leaves a task alone: it is closed, or it is not the one that was confirmed."""
     if not (is_closed or is_other):
         return None
-    name, command = own_message_id(task.message_id), suggested("retry", task.task_id[:12])
+    name = own_message_id(task.message_id)
+    command = suggested("retry", task.task_id[:12])
     why = "was closed" if is_closed else "has been retried meanwhile"
     return WrongState(f"Message {name!r} {why}, so a bulk retry skips it. To retry it, run: {command}")
 

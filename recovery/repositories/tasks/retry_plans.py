@@ -258,7 +258,10 @@ class RetryPlanRepository(Repository):
     def _read(self, from_start: dict[str, bool]) -> dict[str, RetryPlan]:
         if not from_start:
             return {}
-        inbox, tasks, steps, journal = self.tables.inbox, self.tables.tasks, self.tables.steps, self.tables.journal
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
+        steps = self.tables.steps
+        journal = self.tables.journal
         columns = ("state", "queue", "attempts", "max_attempts", "fence", "claimed_at", "available_at", "caller")
         # Each is looked up by itself: a join could read whole tables.
         of_task = (sa.select(tasks.c[name]).where(tasks.c.number == inbox.c.number).label(name) for name in columns)
@@ -268,7 +271,8 @@ class RetryPlanRepository(Repository):
         plans = {row.number: RetryPlan(row, [], [], from_start[row.task_id]) for row in rows}
         if not plans:
             return {}
-        numbers, is_one = among_parameter("numbers", list(plans)), len(plans) == 1
+        numbers = among_parameter("numbers", list(plans))
+        is_one = len(plans) == 1
         called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
         state = sa.select(tasks.c.state).where(tasks.c.number == called).label("state")
         items = sa.select(*steps.c["number", "step", "item", "kind", "content", "called", "name", "is_cleanup"], state)
@@ -285,7 +289,8 @@ class RetryPlanRepository(Repository):
     def _add_stepless_calls(self, plans: dict[int, RetryPlan]) -> None:
         if not plans:
             return
-        inbox, tasks = self.tables.inbox, self.tables.tasks
+        inbox = self.tables.inbox
+        tasks = self.tables.tasks
         roots = list({plan.task.root or number for number, plan in plans.items()})
         is_done = (tasks.c.state == states.DONE, tasks.c.max_attempts != QUESTION_ATTEMPTS)
         of_call = (

@@ -18,13 +18,15 @@ class EventRepository(Repository):
 
     def emit(self, event: NewMessage) -> Ack:
         """Store a message from `event_message`. Raises PayloadCollision if the event has other content."""
-        name, waits = str(event.title), EventWaitRepository(self.unit)
+        name = str(event.title)
+        waits = EventWaitRepository(self.unit)
         waits.lock([event.task_id])
         try:
             (ack,) = MessageRepository(self.unit).receive([event])
         except PayloadCollision:
             raise PayloadCollision(name, "An event never changes. Give each occurrence its own name.") from None
-        endings, result = EndingRepository(self.unit), arrival(name, event.payload)
+        endings = EndingRepository(self.unit)
+        result = arrival(name, event.payload)
         rows = endings.leases.lock(waits.take(event.task_id)).values()
         endings.end(states.DONE, [(row, result) for row in rows if row.state == states.BLOCKED and not row.is_late()])
         return ack

@@ -79,7 +79,8 @@ class NoticeRepository(Repository):
     def claim(self, owner: str, recipients: Sequence[str], page_url: str) -> Delivery | None:
         """Claim the notice that has waited longest. Those whose question has ended are dropped on the way."""
         checked_text(owner, "owner")
-        deliveries, tasks = self.deliveries, self.tables.tasks
+        deliveries = self.deliveries
+        tasks = self.tables.tasks
         wanted = [{"limit": BATCH_MAX, "recipient": name} for name in checked_names(recipients, "recipients")]
         rows = deliveries.leases.lock_claimable(
             ClaimableRow, _claimable(self.tables.notices), wanted, deliveries.update_overdue
@@ -103,7 +104,8 @@ class NoticeRepository(Repository):
 
     def replay(self, notice_id: str, by: str | None, why: str | None) -> None:
         """Make the dead notice of an open question pending, with new attempts."""
-        deliveries, tasks = self.deliveries, self.tables.tasks
+        deliveries = self.deliveries
+        tasks = self.tables.tasks
         row = deliveries.leases.lock_one(notice_id.removeprefix(NOTICE_PREFIX))
         if row is None:
             raise NotFound(notice_id)
@@ -121,7 +123,8 @@ class NoticeRepository(Repository):
 
     def dead_ids(self, recipient: str | None) -> list[str]:
         """Return the ids of the dead notices of open questions, to all or to one person."""
-        tasks, inbox = self.tables.tasks, self.tables.inbox
+        tasks = self.tables.tasks
+        inbox = self.tables.inbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).scalar_subquery()
         wanted = [is_open_question(self.tables)] if recipient is None else self._are_open([recipient])
         dead = sa.select(task_id).select_from(tasks).where(*wanted, of_notice(self.tables, "state") == states.DEAD)
@@ -129,7 +132,8 @@ class NoticeRepository(Repository):
 
     def stored(self, number: int) -> ReplyRow | None:
         """Return the notice of a question, or None."""
-        notices, tasks = self.tables.notices, self.tables.tasks
+        notices = self.tables.notices
+        tasks = self.tables.tasks
         notice = sa.select(*state_columns(notices), NOW.label("now"))
         return self.fetch_first(ReplyRow, notice.where(tasks.c.number == number, _is_its_notice(self.tables)))
 
@@ -144,7 +148,8 @@ def of_notice(tables: Tables, column: str) -> sa.ScalarSelect[Any]:
 
 def _is_its_notice(tables: Tables) -> sa.ColumnElement[bool]:
     """A time that was read and written again can differ in its last digits."""
-    notices, tasks = tables.notices, tables.tasks
+    notices = tables.notices
+    tasks = tables.tasks
     return (notices.c.number == tasks.c.number) & (notices.c.asked_at >= tasks.c.received_at - 1)
 
 

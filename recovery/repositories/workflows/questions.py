@@ -31,7 +31,8 @@ class QuestionRepository(Repository):
 
     def questions(self, to: str | None = None, limit: int | None = None) -> list[Task]:
         """Return the questions that can be answered, the oldest first."""
-        tasks, wanted = self.tables.tasks, [is_open_question(self.tables)]
+        tasks = self.tables.tasks
+        wanted = [is_open_question(self.tables)]
         if to is not None:
             wanted.append(tasks.c.queue == checked_text(to, "to"))
         # With "+ 0", the database finds the rows by their state, and not by their numbers.
@@ -40,7 +41,8 @@ class QuestionRepository(Repository):
 
     def awaited_by(self, root_id: str) -> str | None:
         """Return the id of the oldest open question that the first task of a chain, or its retry, waits for."""
-        inbox, lookups = self.tables.inbox, LookupRepository(self.unit)
+        inbox = self.tables.inbox
+        lookups = LookupRepository(self.unit)
         root = sa.select(inbox.c.number).where(inbox.c.task_id == root_id).correlate(None).scalar_subquery()
         is_open = sa.exists().where(self.tables.tasks.c.number == inbox.c.number, is_open_question(self.tables))
         questions = sa.select(inbox.c.task_id).where(inbox.c.root == root, is_open).order_by(inbox.c.number + 0)
@@ -102,6 +104,7 @@ class QuestionRepository(Repository):
 
 def is_open_question(tables: Tables) -> sa.ColumnElement[bool]:
     """Whether a task is a question that can be answered."""
-    tasks, caller = tables.tasks, tables.tasks.alias("asking")
+    tasks = tables.tasks
+    caller = tables.tasks.alias("asking")
     caller_ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
     return in_state(tasks, states.ASKED) & (tasks.c.deadline > NOW_ONCE) & caller_ended_at.is_(None)

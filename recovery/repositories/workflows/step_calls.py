@@ -40,7 +40,10 @@ class StepCallRow(StepRow):
 def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
     """Return the steps of a task in order, each with the row of its call."""
     tables = repository.tables
-    steps, inbox, tasks, outbox = tables.steps, tables.inbox, tables.tasks, tables.outbox
+    steps = tables.steps
+    inbox = tables.inbox
+    tasks = tables.tasks
+    outbox = tables.outbox
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
 
     def of_call(column: sa.Column[Any], *conditions: sa.ColumnElement[bool]) -> sa.Label[Any]:
@@ -51,7 +54,8 @@ def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
         start = sa.select(sa.func.substr(column, 1, characters)).where(column.table.c.number == called, ~is_question)
         return start.correlate(steps).label(f"{column.name}_start")
 
-    is_call, is_once = steps.c.kind == StepKind.CALL.value, steps.c.kind == StepKind.ONCE.value
+    is_call = steps.c.kind == StepKind.CALL.value
+    is_once = steps.c.kind == StepKind.ONCE.value
     is_question = steps.c.kind == StepKind.ASK.value
     rows = sa.select(
         *steps.c["step", "item", "kind", "content", "called", "name", "taken_at"],

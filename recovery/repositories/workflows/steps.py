@@ -136,7 +136,8 @@ class StepRepository(Repository):
 
 @cache
 def _named_task(tables: Tables) -> sa.Select[Any]:
-    tasks, inbox = tables.tasks, tables.inbox
+    tasks = tables.tasks
+    inbox = tables.inbox
     ids = inbox.c["task_id", "sender", "message_id"]
     row = sa.select(*ids, *state_columns(tasks)).join(tasks, tasks.c.number == inbox.c.number)
     return with_time(row.where(inbox.c.task_id == sa.bindparam("task_id")))
@@ -151,7 +152,10 @@ def _next_number(steps: sa.Table) -> sa.Select[Any]:
 @cache
 def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
     """Each call is looked up by itself: a join could read whole tables."""
-    steps, inbox, tasks, outbox = tables.steps, tables.inbox, tables.tasks, tables.outbox
+    steps = tables.steps
+    inbox = tables.inbox
+    tasks = tables.tasks
+    outbox = tables.outbox
 
     def wanted(text: sa.Column[str]) -> sa.ColumnElement[str]:
         return text if of_one_step else sa.case((sa.func.length(text) <= VALUE_CHARACTERS_MAX, text))
@@ -173,7 +177,9 @@ class StepNoteRepository(Repository):
 
     def add(self, row: TaskRow, notes: Iterable[StepNote]) -> None:
         """Store the notes of a task."""
-        steps, journal, entries = self.tables.steps, self.tables.journal, []
+        steps = self.tables.steps
+        journal = self.tables.journal
+        entries = []
         common = {"number": row.number, "attempt": 0, "owner": "", "claimed_at": row.now, "ended_at": row.now}
         for note in dict.fromkeys(notes):
             if note.kind is Note.ADOPTED:

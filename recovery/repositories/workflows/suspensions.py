@@ -112,7 +112,8 @@ class SuspensionRepository(Repository):
 
     def _ended_at(self, row: TaskRow, number: int) -> float:
         """Return when a step was over."""
-        steps, items = self.tables.steps, self.steps.items(row.number, number)
+        steps = self.tables.steps
+        items = self.steps.items(row.number, number)
         if items[0].kind == StepKind.SLEEP:
             return float(items[0].value or 0)
         if calls := [item.task_id for item in items if item.task_id]:

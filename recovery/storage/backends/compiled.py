@@ -25,7 +25,8 @@ class Compiled:
     """The text of a statement for one database, with its parameters in order. It must not refer to the statement."""
 
     def __init__(self, compiled: Any, columns: sa.ColumnCollection[str, Any]) -> None:
-        binds, dialect = {name: bind for bind, name in compiled.bind_names.items()}, compiled.dialect
+        binds = {name: bind for bind, name in compiled.bind_names.items()}
+        dialect = compiled.dialect
         self.text: str = compiled.string
         self.encoded = self.text.encode()
         self.columns = tuple(map(str, columns.keys()))
@@ -65,7 +66,8 @@ def execute(driver: Driver, connection: sa.Connection, statement: Any, *paramete
     """Run a statement once for each set of parameters. All sets have the same names."""
     options = connection.get_execution_options()
     if BEGIN_OPTION in options and options[BEGIN_OPTION].is_unobserved and not options.get("schema_translate_map"):
-        compiled, pooled = _compiled_once(driver, connection, statement, parameter_sets[0]), connection.connection
+        compiled = _compiled_once(driver, connection, statement, parameter_sets[0])
+        pooled = connection.connection
         if compiled is not None and compiled.columns and len(parameter_sets) > 1:
             compiled = None  # `executemany` returns no rows.
         if compiled is not None and driver.can_run(pooled):
@@ -84,7 +86,8 @@ def execute(driver: Driver, connection: sa.Connection, statement: Any, *paramete
 
 
 def _compiled_once(driver: Driver, connection: sa.Connection, statement: Any, names: Parameters) -> Compiled | None:
-    variants, key = _compiled.get(statement), (driver.paramstyle, *names)
+    variants = _compiled.get(statement)
+    key = (driver.paramstyle, *names)
     if variants is None:
         _compiled[statement] = {}
         return None

@@ -112,7 +112,8 @@ def convert(
     context: MigrationContext, prefix: str, create_tables: Callable[[], None], report: Callable[[str], object]
 ) -> None:
     """Convert the tables in the open transaction, or print the statements. `create_tables` runs revision 0001."""
-    dialect, old = context.dialect.name, f"{prefix}recovery_old_"
+    dialect = context.dialect.name
+    old = f"{prefix}recovery_old_"
     floor = f"(SELECT coalesce(max(floor), 0) FROM {prefix}fence_floor)"
 
     def run(*statements: str, batch: str = "") -> None:

@@ -37,7 +37,8 @@ def options(tables: Tables) -> dict[str, Any]:
 
 def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, target: str, report: Report) -> None:
     """Bring the tables from the revision `stored` to `target`, in the open transaction and inside of `exclusively`."""
-    scripts, start = _scripts(), start_of(connection, tables, stored)
+    scripts = _scripts()
+    start = start_of(connection, tables, stored)
     migration = _context(scripts, tables, start, target, connection=connection)
     ALEMBIC_LOG.info("Bringing the tables of recovery to their revision %s", target)
     with _alembic_silenced():
@@ -46,7 +47,8 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
 
 def statements(dialect: str, tables: Tables, start: str | None, target: str, is_transaction: bool) -> str:
     """Return the SQL of the same. Without `is_transaction`, it has no BEGIN and COMMIT."""
-    scripts, text = _scripts(), io.StringIO()
+    scripts = _scripts()
+    text = io.StringIO()
     migration = _context(scripts, tables, start, target, dialect=dialect, text=text, transactional_ddl=is_transaction)
     with (
         _alembic_silenced(),
@@ -100,7 +102,8 @@ def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target
     names = [table.name for table in (*tables.metadata.tables.values(), tables.version)]
     if start == release_905cba8.REVISION:
         return names
-    pending, text = _pending(scripts, start, target), io.StringIO()
+    pending = _pending(scripts, start, target)
+    text = io.StringIO()
     _give_op(pending, _context(scripts, tables, start, target, dialect="postgresql", text=text))
     for script in pending:
         script.module.upgrade()

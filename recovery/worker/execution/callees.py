@@ -23,7 +23,9 @@ class Callee:
     def __init__(self, route: Route, timeout_seconds: Duration | None) -> None:
         self.new_session = None if isinstance(route.session, bool) else route.session
         self.guard = None if route.approval is None else Guard(route.approval, as_seconds(route.approval_valid_seconds))
-        self.handler, self.backoff, self.permanent = route.handler, route.backoff, route.permanent
+        self.handler = route.handler
+        self.backoff = route.backoff
+        self.permanent = route.permanent
         self.timeout_seconds = as_seconds(timeout_seconds if route.timeout_seconds is None else route.timeout_seconds)
         self.is_async = any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
         self.awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
@@ -35,10 +37,13 @@ class Callee:
         self.max_attempts = None if function is None else function.max_attempts
         self._parse: Callable[[Any], Any] | None = None
         if function is None:
-            self._wants_claim, self.takes_steps = handlers.wants_claim(self.handler), handlers.wants_task(self.handler)
+            self._wants_claim = handlers.wants_claim(self.handler)
+            self.takes_steps = handlers.wants_task(self.handler)
             self._parse = _payload_parser(self.handler) if route.validates else None
         else:
-            self._wants_claim, self.takes_steps, self._parse = route.takes_claim, route.takes_steps, function._arguments
+            self._wants_claim = route.takes_claim
+            self.takes_steps = route.takes_steps
+            self._parse = function._arguments
             _ = function._readers
             first, second, *_ = *signature_of(self.handler).parameters, None, None
             self._is_session_first = first == "session" or second == "claim"

@@ -36,7 +36,8 @@ class Failures:
     """
 
     def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
-        self._queue, self._now = queue, now
+        self._queue = queue
+        self._now = now
         self._was_final: dict[Attempt, bool] = {}
         """Of the attempts that are reported, but not stored yet."""
         self._in_doubt: dict[Attempt, BaseException] = {}
@@ -62,7 +63,8 @@ class Failures:
 
     def _decide_if_final(self, attempt: Attempt, update: Update) -> bool:
         """Say whether an update fails its task. Its wait is fixed here, so that the database will find the same."""
-        claim, settings = attempt.claim, self._queue.settings
+        claim = attempt.claim
+        settings = self._queue.settings
         if update.action is not Action.FAIL:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
         if update.delay is None and not self._queue.runtime.is_service:  # A service has a backoff of its own.

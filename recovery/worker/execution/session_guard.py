@@ -325,7 +325,8 @@ class _OwnSession(_WatchedSession):
             self._listen(connection, commit=self._on_commit, rollback=self._on_rollback)
         if connection.engine is not self._engine:
             return
-        backend, self._connection = backend_of(connection), connection
+        backend = backend_of(connection)
+        self._connection = connection
         if not isinstance(self.session.bind, sa.Connection):  # The transaction of a test has written before.
             self._has_written = backend.write_check(connection)
         # With Python's sqlite3, a savepoint that came before the first write would commit at its release.
@@ -364,7 +365,8 @@ class _OwnSession(_WatchedSession):
     def _after_end(self, _session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:
             self._has_ended |= self._saw_write
-            self._connection, self._saw_write = None, False
+            self._connection = None
+            self._saw_write = False
 
     def _roll_back(self, rollback: Callable[[], None]) -> None:
         rollback()

@@ -73,7 +73,8 @@ def own_flask_contexts() -> list[Around]:
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
         return []
-    site, shared = flask.current_app._get_current_object(), flask.g._get_current_object()
+    site = flask.current_app._get_current_object()
+    shared = flask.g._get_current_object()
 
     def new_context() -> AbstractContextManager[Any]:
         context = site.app_context()
@@ -89,7 +90,8 @@ class Sessions:
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
         _ping_at_checkout()
         """`ending_of` checks and encodes the result of an attempt."""
-        self._queue, self._ending_of = queue, ending_of
+        self._queue = queue
+        self._ending_of = ending_of
         self._checked_engines: WeakSet[sa.Engine] = WeakSet()
         self._in_use: set[Session] = set()
         self._lock = threading.Lock()
@@ -180,7 +182,8 @@ class Sessions:
             return
         with bind.engine.connect() as connection, connection.begin():
             if not is_same_database(connection, transactions):
-                theirs, ours = without_secrets(bind.engine.url), without_secrets(transactions.engine.url)
+                theirs = without_secrets(bind.engine.url)
+                ours = without_secrets(transactions.engine.url)
                 raise Misconfigured(
                     f"It is on another database ({theirs}) than the queue ({ours}). Give the worker the URL of your "
                     "engine. In a test, use recovery.testing.redirect."
@@ -207,7 +210,8 @@ class Sessions:
             return
         except (InvalidEnvelope, PayloadCollision) as refusal:
             raise handlers.Failed(str(refusal), retryable=False) from refusal
-        attempt.has_sent_commit, connection = True, session.connection()
+        attempt.has_sent_commit = True
+        connection = session.connection()
         try:
             joined.commit(session)
         finally:
@@ -215,7 +219,8 @@ class Sessions:
                 roll_back_driver(connection)
 
     def _finish(self, session: Session, attempt: Attempt, result_json: str, then: Sequence[Message]) -> None:
-        methods, claim = self._queue.on(session), attempt.claim
+        methods = self._queue.on(session)
+        claim = attempt.claim
         if attempt.has_own_finish:
             task = methods.task(claim.task_id)
             if task is not None and (task.state, task.owner, task.fence) == (states.DONE, claim.owner, claim.fence):

@@ -104,7 +104,9 @@ class WorkerState(Lifecycle):
 
     def __init__(self, queue: Queue, slots: Sequence[Slots], owner: str | None, grace_seconds: float) -> None:
         super().__init__(owner, queue.settings.clock)
-        self.queue, self.slots, self._grace_seconds = queue, slots, grace_seconds
+        self.queue = queue
+        self.slots = slots
+        self._grace_seconds = grace_seconds
         self.queues = tuple(name for group in slots for name in group.queues)
         self.slots_of = {name: group for group in slots for name in group.queues}
         self.slot_count = sum(group.count for group in slots)
@@ -124,7 +126,8 @@ class WorkerState(Lifecycle):
 
     def begin(self, run: RunState) -> None:
         """Make a run the current one. The time since the last one is no gap."""
-        self.run, self._checked_at = run, (self.now(), self.wall_time())
+        self.run = run
+        self._checked_at = (self.now(), self.wall_time())
 
     def stop(self) -> None:
         """Claim nothing more, and let the run end."""
@@ -149,7 +152,8 @@ class WorkerState(Lifecycle):
 
     def exit_at_second_signal(self, number: int) -> None:
         if self.is_retiring:  # It is stopping already, but this is the first signal.
-            self.is_retiring, self.stopping_since = False, time.monotonic()
+            self.is_retiring = False
+            self.stopping_since = time.monotonic()
         super().exit_at_second_signal(number)
 
     def connection_lost(self, error: RecoveryError) -> None:

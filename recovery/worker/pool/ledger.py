@@ -31,7 +31,8 @@ class Ledger:
     """One record for each attempt. Its first byte is written last, so a kill leaves no half of a claim."""
 
     def __init__(self, note: Note) -> None:
-        self._note, self._memory = note, note.memory
+        self._note = note
+        self._memory = note.memory
         self._free: list[int] = []
         self._length = 0
         self._lock = threading.Lock()
@@ -43,7 +44,8 @@ class Ledger:
             self._length += RECORD_BYTES
             self._note.set_length(self._length)
         attempt.ledger_offset = offset = self._free.pop()
-        claim, backoff = attempt.claim, attempt.callee.backoff
+        claim = attempt.claim
+        backoff = attempt.callee.backoff
         names = (claim.task_id.encode(), claim.owner.encode(), claim.queue.encode(), claim.message_id.encode())
         delay = -1 if backoff is None else backoff.seconds(claim.attempt)
         CLAIM.pack_into(
@@ -124,5 +126,6 @@ def _read(ledger: bytes) -> Iterator[Record]:
             text.decode(errors="ignore") for text in INTERRUPTION.unpack_from(ledger, offset + 1 + CLAIM.size)
         ]
         interruption = Interruption(*texts) if texts[0] else None
-        backoff, (usd,) = None if delay < 0 else Backoff(delay), COST.unpack_from(ledger, offset + COST_OFFSET)
+        backoff = None if delay < 0 else Backoff(delay)
+        (usd,) = COST.unpack_from(ledger, offset + COST_OFFSET)
         yield Record(claim, ledger[offset] == BEGAN, backoff, interruption, None if usd < 0 else usd)

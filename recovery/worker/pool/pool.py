@@ -110,9 +110,12 @@ class WorkerPool:
         needs_app: Callable[[], bool] = bool,
     ) -> None:
         self._needs_app = needs_app
-        self._config, self._open_queue, self._load_app = config, open_queue, load_app
+        self._config = config
+        self._open_queue = open_queue
+        self._load_app = load_app
         self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
-        self._make_handler, self._make_reporter = make_handler, make_reporter
+        self._make_handler = make_handler
+        self._make_reporter = make_reporter
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
         self._pipe = None if config.metrics_address is None else metrics.AttemptPipe()
         self._pulses = None if config.metrics_address is None else metrics.Pulses(config.concurrency)
@@ -149,7 +152,8 @@ class WorkerPool:
             return self._run_worker(number, note)
 
     def _run_worker(self, number: int, note: Note) -> int:
-        config, reporter = self._config, self._make_reporter()
+        config = self._config
+        reporter = self._make_reporter()
         with ExitStack() as stack:
             try:
                 self._imported(partial(self._load_app, number == 1))
@@ -160,7 +164,8 @@ class WorkerPool:
                 worker = self._new_worker(queue, number)
             except Misconfigured as error:
                 return self._wait_for_fix(error, reporter)
-            worker.ledger, worker.report_batch = Ledger(note), partial(self._report, reporter)
+            worker.ledger = Ledger(note)
+            worker.report_batch = partial(self._report, reporter)
             if self._pipe is not None:
                 self._pipe.announce(worker.slots)
             if config.reload:

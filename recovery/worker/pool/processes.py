@@ -113,7 +113,9 @@ class Processes:
     """Whether this process is itself a job, whose parent speaks to the terminal."""
 
     def __init__(self, jobs: list[Job], *, grace_seconds: float, once: bool = False) -> None:
-        self._jobs, self._grace_seconds, self._once = jobs, grace_seconds, once
+        self._jobs = jobs
+        self._grace_seconds = grace_seconds
+        self._once = once
         self._running: dict[int, Job | None] = {}
         """The jobs by process id. None is what runs after a death."""
         self._code = 0
@@ -174,7 +176,8 @@ class Processes:
 
     def _be_child(self, work: Callable[[], int], note: Note) -> NoReturn:
         """Work, and end the process whatever happens."""
-        code, Processes._is_nested = 1, True
+        code = 1
+        Processes._is_nested = True
         try:
             os.setsid()  # Without a terminal: a program that asks there would stop the whole group.
             for number in self._stop_signals:
@@ -219,7 +222,8 @@ class Processes:
             self._refusal = self._refusal or note.decode(errors="replace") or "A worker process could not run."
             self._stop()
         elif note and job.after_death is not None:
-            after_death, name = job.after_death, signal.Signals(-code).name if code < 0 else f"exit code {code}"
+            after_death = job.after_death
+            name = signal.Signals(-code).name if code < 0 else f"exit code {code}"
             if (self._signal or self._refusal) and {-code, code - 128} & {signal.SIGKILL, *SIGNALS}:
                 name = ""
             self._start(None, lambda: after_death(note, name))

@@ -92,7 +92,8 @@ def demo_tables(url: str, stack: ExitStack) -> str:
 def run(queue: Queue, receiver: Receiver, url: str) -> None:
     """Make everything go wrong, and check each step."""
     print("agent-a wants to know what 2 + 3 is. Then everything goes wrong.\n")
-    name, effects_before = str(queue.settings.principal), receiver.effect_count()
+    name = str(queue.settings.principal)
+    effects_before = receiver.effect_count()
     message = Envelope(name, "agent-a", {"numbers": [2, 3]}, deadline=time.time() + 3600, queue=name, reply_to=name)
     ack = queue.receive(message, AGENT)
     step(1, f"agent-a sends the message {name!r}. It is stored.", not ack.duplicate)

@@ -122,7 +122,8 @@ class WebhookOptions(Options):
         return 0
 
     def mistakes(self) -> list[OptionError]:
-        mistakes, secret = Mistakes(), None
+        mistakes = Mistakes()
+        secret = None
         with mistakes.about("secret_file"):
             secret = self._read_secret()
         with mistakes.about("", WEBHOOK_ARGUMENTS):

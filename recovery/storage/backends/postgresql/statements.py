@@ -20,7 +20,9 @@ from recovery.storage.backends.postgresql import sessions, silence
 TRANSFORMER: Final = "recovery.transformer"
 """Where a connection keeps psycopg's converter of parameters and rows."""
 BINARY: Final = 1
-COMMAND_OK, TUPLES_OK, PIPELINE_SYNC = 1, 2, 10
+COMMAND_OK = 1
+TUPLES_OK = 2
+PIPELINE_SYNC = 10
 """Three of libpq's states of a result."""
 
 
@@ -38,7 +40,8 @@ def _can_run(_: sa.PoolProxiedConnection) -> bool:
 def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequence[Sequence[Any]]) -> Answer:
     (values,) = value_sets  # Many rows travel as one JSON text.
     driver: Any = pooled.driver_connection
-    psycopg, info = _psycopg(), pooled.info
+    psycopg = _psycopg()
+    info = pooled.info
     silence.watch_next(driver)
     # This is a private part, which a test watches. It is empty behind a pooler.
     if names := getattr(getattr(driver, "_prepared", None), "_names", None):
@@ -58,7 +61,8 @@ def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequ
 
 def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
     """Return the result of a prepared statement, or raise the first error."""
-    psycopg, pgconn = _psycopg(), driver.pgconn
+    psycopg = _psycopg()
+    pgconn = driver.pgconn
     results: list[Any] = []
     failure = None
     try:

@@ -83,7 +83,8 @@ def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) ->
         write_lock.lock(driver, connection.info[PATH], timeout_ms / 1000, begin, sleep_of(connection))
     except Busy:
         error: Any = connection.dialect.loaded_dbapi.OperationalError("database is locked")
-        error.sqlite_errorcode, error.sqlite_errorname = BUSY, "SQLITE_BUSY"
+        error.sqlite_errorcode = BUSY
+        error.sqlite_errorname = "SQLITE_BUSY"
         raise sa.exc.OperationalError(statement, None, error) from error
     finally:
         execute(driver, f"PRAGMA busy_timeout = {timeout_ms}")

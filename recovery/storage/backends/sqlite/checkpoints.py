@@ -43,7 +43,8 @@ class Checkpoints:
 
     def pace(self, driver: Any, log: str) -> None:
         """Call this when a transaction of the library begins. SQLite checkpoints only after one that changes rows."""
-        now, is_large = time.monotonic(), False
+        now = time.monotonic()
+        is_large = False
         if driver.total_changes != self._changes and not self._is_paused:
             self._try_at = now + PAUSE_SECONDS
         with suppress(OSError):

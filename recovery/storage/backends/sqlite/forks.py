@@ -107,7 +107,8 @@ def _after_fork() -> None:
 def _in_child() -> None:
     global _open, _waiting
     _users.clear()
-    _open, _waiting = threading.Event(), threading.Lock()
+    _open = threading.Event()
+    _waiting = threading.Lock()
     _open.set()
 
 

@@ -34,7 +34,8 @@ class Gaps:
     def leave(self, *, has_waited: bool) -> None:
         """Call before BEGIN. `has_waited` says that another writer of the library has had the lock until now."""
         passed_seconds = 0.0 if has_waited else time.monotonic() - self._ended_at
-        gap_seconds, self._gap_seconds = self._gap_seconds - passed_seconds, 0.0
+        gap_seconds = self._gap_seconds - passed_seconds
+        self._gap_seconds = 0.0
         if self._is_shared and gap_seconds > 0:
             time.sleep(gap_seconds)
 
@@ -42,7 +43,8 @@ class Gaps:
         """Call after BEGIN."""
         self._began_at = time.monotonic()
         if self._began_at >= self._check_at:
-            self._is_shared, self._check_at = has_other_tables(driver), self._began_at + CHECK_SECONDS
+            self._is_shared = has_other_tables(driver)
+            self._check_at = self._began_at + CHECK_SECONDS
 
     def note_end(self) -> None:
         """Call after COMMIT or ROLLBACK."""

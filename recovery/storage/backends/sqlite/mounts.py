@@ -57,11 +57,14 @@ def mount_of(path: str) -> tuple[str, str]:
         lines = MOUNTINFO.read_text(errors="surrogateescape").split("\n")
     except OSError:
         lines = []
-    mounted, details = "", ""
+    mounted = ""
+    details = ""
     for mount, _, system in (line.partition(" - ") for line in lines if line):
         point = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount.split(" ")[4])
         if len(point) >= len(mounted) and (path == point or path.startswith(f"{point.rstrip('/')}/")):
-            mounted, details = point, system  # Of several at one place, the last one covers the others.
+            # Of several at one place, the last one covers the others.
+            mounted = point
+            details = system
     # gVisor calls local folders 9p. Linux's own 9p, as under WSL or QEMU, does not have this option.
     is_gvisor = details.startswith("9p ") and ",dcache=" in details
     return mounted, "gvisor" if is_gvisor else details.partition(" ")[0]

@@ -20,7 +20,8 @@ NEXT_CHECK: Final = "recovery.statistics_check"
 
 def remove_early(connection: sa.Connection, metadata: sa.MetaData) -> None:
     """Call this in a transaction that writes. It looks only now and then, and leaves other tables alone."""
-    now, key = time.monotonic(), (NEXT_CHECK, metadata)
+    now = time.monotonic()
+    key = (NEXT_CHECK, metadata)
     if now < connection.info.get(key, now):
         return
     connection.info[key] = now + CHECK_SECONDS
