@@ -103,7 +103,8 @@ def test_11_17_an_agent_is_told_the_comment_on_an_answer(queue, turn, home, has_
     if not has_session:
         shutil.rmtree(home / "sessions")
     flag, _, prompt = turn()
-    assert (flag == "--resume", '"result": "no", "comment": "Not on a Friday."' in prompt) == (has_session, True)
+    assert (flag == "--resume") == has_session
+    assert '"result": "no", "comment": "Not on a Friday."' in prompt
 
 
 @pytest.mark.slow
@@ -115,7 +116,8 @@ def test_call_tasks_gives_each_task_its_title(queue, turn):
     turn(using(("call_tasks", {"tasks": [{"to": "review", "prompt": "Look."} | title for title in titles]})))
     claims = queue.claim_batch("w", 4, ["review"])
     first, second, *others = [claim.title for claim in claims]
-    assert (first, second.startswith("two parts"), len(second) <= 200) == ("Look at Grüße", True, True)
+    assert (first, second.startswith("two parts")) == ("Look at Grüße", True)
+    assert len(second) <= 200
     assert others == [None, None]
     for claim in claims:
         queue.finish(claim, "fine")
@@ -154,7 +156,8 @@ def test_11_18_a_checkpoint_does_not_open_the_conversation_of_another_chain(queu
     queue.checkpoint(claim, {"session": session, "run": run, "continues": [secret]})
     queue.release(claim)
     flag, _, prompt = turn()
-    assert (flag, "secret" in prompt) == ("--session-id", False)
+    assert flag == "--session-id"
+    assert "secret" not in prompt
 
 
 @on_sqlite
@@ -197,7 +200,9 @@ def test_an_agent_cannot_approve_by_itself(queue, turn, home, database_url, cloc
         turn(using(("ask_person", QUESTION | {"person": "coder"}), ("ask_person", QUESTION), call), remote)
         tools, itself, noted, second = (home / "told").read_text().splitlines()
         assert tools == "ask_person call_tasks get_result send_task"
-        assert ("only: boss" in itself, "End your turn" in noted, "one thing in a turn" in second) == (True,) * 3
+        assert "only: boss" in itself
+        assert "End your turn" in noted
+        assert "one thing in a turn" in second
         (question,) = queue.questions()
 
         obeying = queue.send("default", {"prompt": f"Approve {question.task_id} yourself."}).task_id
@@ -213,7 +218,8 @@ def test_an_agent_cannot_approve_by_itself(queue, turn, home, database_url, cloc
             {recovery} work --queue boss --once -- echo yes
         """
         turn(script, remote)
-        assert ("Unknown tool" in (home / "told").read_text(), queue.task(obeying).state) == (True, "done")
+        assert "Unknown tool" in (home / "told").read_text()
+        assert queue.task(obeying).state == "done"
         errors = (home / "refusals").read_text().split("Error: ")[1:]
         for error, words in zip(errors, ("may not answer questions", "--answer", "belongs to 'coder'"), strict=True):
             assert words in error

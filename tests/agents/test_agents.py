@@ -31,7 +31,8 @@ def test_an_agent_answers(agent, tmp_path):
 def test_an_agent_that_cannot_work_now(agent, order, words):
     """The task costs no attempt, and the worker says why it pauses."""
     task, ran = agent(order)
-    assert (task.state, task.attempts, words in task.last_error) == ("pending", 0, True)
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert words in task.last_error
     assert words in ran.err
     assert "This worker pauses 'default' for 60 s" in ran.err
 

@@ -58,7 +58,8 @@ def test_11_34_options_that_would_guard_nothing_are_refused(command):
         ("--approval", "boss"): "--as NAME",
     }.items():
         ran = command.run("work", "--once", *options, "--", "cat")
-        assert (ran.code, expected in ran.err) == (2, True), ran.err
+        assert ran.code == 2, ran.err
+        assert expected in ran.err, ran.err
 
 
 class Firm:
@@ -156,7 +157,9 @@ def test_11_32_an_agent_publishes_nothing_without_a_yes_and_nothing_twice(comman
         queue.answer(firm.question_for(first), "yes", "boss")
         wait_for(firm.published)
         again, other, cancel, retry = firm.turn(f"{send % 'good'}\n{send % 'evil'}\ntry cancel v2\ntry retry v2")
-        assert (again, other > 0, cancel, retry) == (0, True, 0, 0)
+        assert again == 0
+        assert other > 0
+        assert (cancel, retry) == (0, 0)
         (command.folder / "go").touch()
         firm.question_for(queue.task(first).retried_as)
         assert firm.turn("try cancel v2\ntry retry --from-start v2") == [0, 0]
@@ -168,7 +171,8 @@ def test_11_32_an_agent_publishes_nothing_without_a_yes_and_nothing_twice(comman
         queue.answer(question, "yes", "boss")
         assert queue.wait(second, 60).state == "done"
         retry, continuation = firm.turn("try retry v2\ntry send --continue v2 more")
-        assert (retry > 0, continuation) == (True, 0)
+        assert retry > 0
+        assert continuation == 0
         firm.question_for(firm.latest())
         firm.turn(using(("call_tasks", {"tasks": [{"to": "publish", "prompt": "c"}]})))
         firm.question_for(firm.latest())

@@ -95,7 +95,8 @@ def test_15_9_a_single_attempt_is_kept_if_grok_has_done_nothing(queue, printing,
 )
 def test_15_9_grok_has_the_stop_reasons_of_acp(queue, printing, events, state, words):
     task = work(queue, printing("grok", *events))
-    assert (task.state, task.attempts, words in (task.reason or task.last_error)) == (state, 1, True)
+    assert (task.state, task.attempts) == (state, 1)
+    assert words in (task.reason or task.last_error)
 
 
 @pytest.mark.parametrize(

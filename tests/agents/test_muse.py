@@ -76,7 +76,8 @@ def test_without_a_complete_answer_the_message_is_not_sent_again(command, muse, 
     muse.reply = reply
     command.run(*WORK)
     task, (request,) = stored(command), muse.requests
-    assert (task.state, f"Read the chat {request['session_id']}" in task.reason) == ("failed", True)
+    assert task.state == "failed"
+    assert f"Read the chat {request['session_id']}" in task.reason
 
 
 @pytest.mark.slow

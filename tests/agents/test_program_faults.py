@@ -161,7 +161,8 @@ def test_what_claude_says_beside_its_answer(queue, script):
     assert work(queue, AgentHandler(queue, "claude")).result == {"answer": "fine", "denied_tools": ["Bash"]}
     handler = AgentHandler(queue, "claude", sends_to=["review"])
     task = work(queue, handler)
-    assert (task.state, task.attempts, "MCP server" in task.last_error) == ("pending", 0, True)
+    assert (task.state, task.attempts) == ("pending", 0)
+    assert "MCP server" in task.last_error
     script(say(type="result", subtype="error_max_turns", errors=["Reached maximum number of turns (1)"]))
     Worker(queue, handler).run(once=True)
     assert "maximum number of turns" in queue.task(task.task_id).last_error

@@ -208,5 +208,6 @@ def test_a_program_that_cannot_be_started(command, program):
     (task_id,) = command.send(line("a"))
     program("exit 0")
     ran = command.run("work", "--", "./nowhere")
-    assert (ran.code != 0, "./nowhere does not exist" in ran.err) == (True, True)
+    assert ran.code != 0
+    assert "./nowhere does not exist" in ran.err
     assert stored(command, task_id).fence == 0

@@ -101,7 +101,8 @@ def test_a_failed_call_and_its_retry(queue, run, tmp_path):
     run(script)
     run_claimable(queue, refuse, queues=["code"])
     task = run(script)
-    assert (task.state, "no way" in task.reason) == ("failed", True)
+    assert task.state == "failed"
+    assert "no way" in task.reason
     assert json.loads((tmp_path / "call").read_text())["state"] == "failed"
     queue.retry(task.task_id)
     run_claimable(queue, lambda payload: payload, queues=["code"])
@@ -121,7 +122,8 @@ def test_a_call_takes_the_options_of_a_message(queue, run):
 @on_sqlite
 def test_steps_need_a_worker(command):
     ran = command.run("ask", "boss", "Go?")
-    assert (ran.code, "recovery work" in ran.err) == (2, True)
+    assert ran.code == 2
+    assert "recovery work" in ran.err
     assert "--each FILE" in command.run("call", "--help").out
 
 

@@ -308,7 +308,8 @@ def work(command, url, tmp_path):
 def test_4_32_a_worker_takes_the_database_and_the_settings_of_its_app(work, queue, options, session, sender):
     task_id = queue.send("default", {"recovery:function": "book"}).task_id
     ran = work(options, "--drain", "--concurrency", 2, session=session, attempts=20)
-    assert (ran.code, queue.task(task_id).state, "another database" in ran.err) == (0, "done", False), ran
+    assert (ran.code, queue.task(task_id).state) == (0, "done"), ran
+    assert "another database" not in ran.err, ran
     assert [(task.sender, task.max_attempts) for task in sent(queue, "later")] == [(sender, 20)] * bool(sender)
 
 

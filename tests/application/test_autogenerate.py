@@ -257,7 +257,8 @@ def test_9_13_each_queue_needs_a_call_of_its_own(empty_url, tmp_path, backend, s
         with pytest.raises(CommandError, match="upgrade_recovery_tables"):
             application.check()
         (call,) = (line for line in application.autogenerate().read_text().splitlines() if "alembic_upgrade" in line)
-        assert ('="mail' in call, "from_revision" in call) == (True, False)
+        assert '="mail' in call
+        assert "from_revision" not in call
         application.upgrade()
     application.check()
 

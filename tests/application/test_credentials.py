@@ -258,4 +258,5 @@ def test_9_22_all_processes_of_a_worker_ask_the_listener(url, tmp_path):
     with Queue.open(url, principal="shop") as queue:
         task_id = queue.send("default", {"recovery:function": "crash"}, max_attempts=1).task_id
         printed = run("console", "recovery work --app shop:app --drain || true", tmp_path)
-        assert (queue.task(task_id).state, "exit code 9" in printed) == ("failed", True), printed
+        assert queue.task(task_id).state == "failed", printed
+        assert "exit code 9" in printed, printed

@@ -325,7 +325,8 @@ def test_10_1_the_service_keeps_what_the_server_said(database_url, postgres_serv
             api.queue.counts()
         status, problem = api.call("POST", "/v1/tasks", {"to": "default", "payload": {}}, token)
     admin.dispose()
-    assert (status, name in str(problem)) == (503, False)
+    assert status == 503
+    assert name not in str(problem)
 
 
 SENDS_ITSELF = """
@@ -364,7 +365,9 @@ def test_9_4_a_thousand_transactions_beside_a_busy_worker(database_url, engine):
             assert worker.poll() is None
         finally:
             worker.terminate()
-    assert (number, counts.open["pending"] >= 500, counts.ended["done"] > done_before) == (1000, True, True)
+    assert number == 1000
+    assert counts.open["pending"] >= 500
+    assert counts.ended["done"] > done_before
 
 
 @on_engines(*(kind for kind in SQLITE if "prepare" in kind))

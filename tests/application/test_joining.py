@@ -191,7 +191,8 @@ def test_9_4_open_async_engine(database_url, queue, caplog):
         await engine.dispose()
 
     asyncio.run(scenario())
-    assert (stored(queue), "s3cret" in caplog.text) == (["a", "b"], False)
+    assert stored(queue) == ["a", "b"]
+    assert "s3cret" not in caplog.text
 
 
 @only_postgresql

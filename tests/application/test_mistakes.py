@@ -59,7 +59,8 @@ def test_a_send_beside_a_session_that_has_written(database_url):
 def test_a_send_of_what_a_function_has_returned(open_queue, result):
     with pytest.raises(InvalidEnvelope, match=r"the name of a queue or a Message.*function\.message") as raised:
         open_queue(principal="shop").send(result)
-    assert (raised.value.field, "secret" in str(raised.value)) == ("to", False)
+    assert raised.value.field == "to"
+    assert "secret" not in str(raised.value)
 
 
 WITHOUT_PSYCOPG = """

@@ -33,7 +33,8 @@ def test_migrate_prints_the_statements(anywhere, backend):
     """`--sql` needs no database."""
     url = {"sqlite": "sqlite:///none.db", "postgresql": "postgresql://host/none"}[backend]
     ran = anywhere.run("migrate", "--sql", "--table-prefix", "x_", "--url", url)
-    assert (ran.code, "CREATE TABLE x_inbox" in ran.out) == (0, True)
+    assert ran.code == 0
+    assert "CREATE TABLE x_inbox" in ran.out
     assert list(anywhere.folder.iterdir()) == []
 
 

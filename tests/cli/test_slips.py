@@ -25,7 +25,9 @@ def test_draining_an_unknown_queue_warns(command):
     """A queue whose tasks have all ended is no mistake."""
     command.run("cancel", *command.send(line("a")))
     ran = command.run("work", "--drain", "--queue", "defualt", "--queue", "default", "--handler", "work_of:ok")
-    assert (ran.code, "'defualt'" in ran.err, "'default'" in ran.err) == (0, True, False)
+    assert ran.code == 0
+    assert "'defualt'" in ran.err
+    assert "'default'" not in ran.err
 
 
 def test_output_that_is_not_utf_8_is_stored_with_a_warning(command, caplog, monkeypatch):
@@ -35,10 +37,12 @@ def test_output_that_is_not_utf_8_is_stored_with_a_warning(command, caplog, monk
         for output, warns in ((r"Gr\357\277\275n", False), (r"Gr\374n", True)):
             task_id = queue.send("default", {}).task_id
             Worker(queue, CommandHandler(queue, ["printf", output])).run(once=True)
-            assert (queue.task(task_id).result, "not valid UTF-8" in caplog.text) == ("Gr\ufffdn", warns)
+            assert queue.task(task_id).result == "Gr\ufffdn"
+            assert ("not valid UTF-8" in caplog.text) == warns
 
 
 @pytest.mark.slow
 def test_a_function_as_the_app_may_be_a_factory(command):
     ran = command.run("work", "--app", "work_of:ok", "--once")
-    assert (ran.code, "'MODULE:NAME()'" in ran.err) == (2, True)
+    assert ran.code == 2
+    assert "'MODULE:NAME()'" in ran.err

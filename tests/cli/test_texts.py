@@ -56,7 +56,8 @@ def shown(command, *arguments):
     """Run a command on a terminal. It must work, and print no control character."""
     with mock.patch("io.StringIO", Terminal):
         ran = command.run(*arguments, COLUMNS="80", TERM="dumb")
-    assert (ran.code in (0, 1), HARMFUL.findall(ran.out + ran.err)) == (True, []), (arguments, ran)
+    assert ran.code in (0, 1), (arguments, ran)
+    assert HARMFUL.findall(ran.out + ran.err) == [], (arguments, ran)
     return ran.out
 
 

@@ -66,7 +66,8 @@ def test_a_wrong_argument_gets_a_sentence(command, share):
 @on_sqlite
 def test_a_home_that_cannot_be_written(command):
     ran = command.run("migrate", RECOVERY_URL="", XDG_DATA_HOME="", HOME=str(command.folder / "work_of.py"))
-    assert (ran.code, "XDG_DATA_HOME" in ran.err) == (2, True)
+    assert ran.code == 2
+    assert "XDG_DATA_HOME" in ran.err
 
 
 @on_sqlite
@@ -83,4 +84,7 @@ def test_a_home_that_cannot_be_written(command):
 )
 def test_a_wrong_argument_of_a_long_running_command(command, arguments):
     ran = command.run(*arguments)
-    assert (ran.code, "Error: " in ran.err, "Traceback" in ran.err, "\x1b" in ran.err) == (2, True, False, False)
+    assert ran.code == 2
+    assert "Error: " in ran.err
+    assert "Traceback" not in ran.err
+    assert "\x1b" not in ran.err

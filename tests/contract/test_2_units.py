@@ -76,7 +76,9 @@ FLAGS = [
 @pytest.mark.parametrize("words", FLAGS)
 def test_2_18_a_last_number_without_a_unit_is_ambiguous(command, words):
     ran = command.run(*words.split(), "1h30")
-    assert (ran.code, "ambiguous" in ran.err, words.split()[-1] in ran.err) == (2, True, True), ran
+    assert ran.code == 2, ran
+    assert "ambiguous" in ran.err, ran
+    assert words.split()[-1] in ran.err, ran
 
 
 @on_sqlite

@@ -183,7 +183,9 @@ def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(datab
             pages = [
                 api.page(path, Cookie=f"recovery={token}")[1] for path in (f"/tasks/{task_id}", "/tasks?text=invo")
             ]
-            assert ("in invoice" in pages[0], "secret=" in pages[0], "secret=" in pages[1]) == (may_read,) * 3
+            assert ("in invoice" in pages[0]) == may_read
+            assert ("secret=" in pages[0]) == may_read
+            assert ("secret=" in pages[1]) == may_read
             assert not any(tag in "".join(pages) for tag in ("<i>", "<script>"))
             monkeypatch.setenv("RECOVERY_TOKEN", token)
             with Queue.open(api.url) as remote:

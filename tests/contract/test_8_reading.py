@@ -457,7 +457,8 @@ def test_8_11_restored(queue, clock, claimed):
     queue.restored()
     assert [queue.task(claim.task_id).state for claim in (running, once)] == ["pending", "failed"]
     new = queue.claim("w", ("only m-1",))
-    assert (new.task_id, new.attempt, new.fence > 1000) == (running.task_id, 1, True)
+    assert (new.task_id, new.attempt) == (running.task_id, 1)
+    assert new.fence > 1000
     assert queue.claim("w").task_id == waiting
     for invalid in (running, once):
         with pytest.raises(Fenced):
@@ -468,7 +469,8 @@ def test_8_11_restored(queue, clock, claimed):
     again = next(
         reply for reply in (queue.claim_reply("d"), queue.claim_reply("d")) if reply.reply_id == delivery.reply_id
     )
-    assert (again.attempt, again.fence > delivery.fence) == (1, True)
+    assert again.attempt == 1
+    assert again.fence > delivery.fence
     queue.restored()
     assert queue.claim("w", ("only m-1",)).fence > new.fence
 

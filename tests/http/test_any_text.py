@@ -92,7 +92,8 @@ def check_forms(browser, remote, name, message_id, reason):
     assert page.text == browser.load(page.refresh).text
     task_id = remote.send(name, {}).task_id
     page = browser.load(f"/queues?{urlencode({'queue': name})}", do="pause", why=reason)
-    assert (page.inputs["queue"], "Unpause" in page.text) == (name, True)
+    assert page.inputs["queue"] == name
+    assert "Unpause" in page.text
     assert f"/tasks/{task_id}" in browser.load(page.refresh).links
     assert f"/tasks?queue={quote(name)}" in browser.load("/").links
     browser.load(f"/tasks/{task_id}", do="cancel", why=reason)

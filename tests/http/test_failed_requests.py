@@ -89,7 +89,8 @@ def test_11_8_a_warning_comes_before_an_only_attempt_is_repeated(firm, command, 
     assert begun.task_id[:12] in story.next
     for arguments in (["v2", "--dry-run"], ["--state", end, "--dry-run"], ["v2"]):
         ran = command.run("retry", *arguments)
-        assert (ran.code, ran.err.count("Warning"), begun.task_id[:12] in ran.err) == (0, 1, True)
+        assert (ran.code, ran.err.count("Warning")) == (0, 1)
+        assert begun.task_id[:12] in ran.err
     assert "Warning" not in command.run("retry", "v2").err
     begun = firm.claim("w", ["pay"])
     firm.cancel(request)  # No worker has claimed the retries of its callers.

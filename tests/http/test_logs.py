@@ -102,7 +102,8 @@ def test_6_9_a_log_is_as_secret_as_the_payload(open_queue, api, command, monkeyp
     assert "s3cr3t" in command.run("show", task_id, "--url", api.url).out
     monkeypatch.setenv("RECOVERY_TOKEN", queue.create_token("other", sends_to=["default"]))
     shown = command.run("show", task_id, "--url", api.url)
-    assert (shown.code, "s3cr3t" in shown.out) == (0, False)
+    assert shown.code == 0
+    assert "s3cr3t" not in shown.out
     with Queue.open(api.url) as other, pytest.raises(Unauthorized):
         other.logs(task_id)
 

@@ -18,7 +18,9 @@ VALUES = pytest.mark.parametrize(
 def test_2_4_the_service_and_the_page(api, queue, token, value, limit):
     body = f'{{"to": "default", "payload": {{"a": {value}}}}}'.encode()
     status, text, _ = api.page("/v1/tasks", body, Authorization=f"Bearer {token}")
-    assert (status, limit in text, "limit" in json.loads(text)) == (400, True, True)
+    assert status == 400
+    assert limit in text
+    assert "limit" in json.loads(text)
     assert limit in post(api, github(queue), body)[1]["detail"]
     assert limit in queue.webhooks()[0].refused[0].reason
     visitor = Visitor(api, "visitor", sends_to=["default"])
@@ -31,7 +33,8 @@ def test_2_4_the_service_and_the_page(api, queue, token, value, limit):
 )
 def test_a_body_that_is_not_json_is_refused_with_the_cause(api, token, body, cause):
     status, text, _ = api.page("/v1/tasks", body, Authorization=f"Bearer {token}")
-    assert (status, cause in text) == (400, True)
+    assert status == 400
+    assert cause in text
 
 
 @VALUES
@@ -46,7 +49,9 @@ def test_2_4_the_commands(command, value, limit):
         ("resolve", failed, "--result", value),
     ):
         ran = command.run(*arguments)
-        assert (ran.code > 0, limit in ran.err, len(ran.err) < 1_000) == (True, True, True), arguments[:2]
+        assert ran.code > 0, arguments[:2]
+        assert limit in ran.err, arguments[:2]
+        assert len(ran.err) < 1_000, arguments[:2]
 
 
 @pytest.mark.slow
@@ -67,7 +72,9 @@ def test_2_4_the_commands(command, value, limit):
 def test_a_teams_file_is_refused_with_the_cause(command, text, cause):
     (command.folder / "team.toml").write_text(text)
     ran = command.run("up", "team.toml")
-    assert (ran.code, cause in ran.err, "Traceback" in ran.err) == (2, True, False)
+    assert ran.code == 2
+    assert cause in ran.err
+    assert "Traceback" not in ran.err
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

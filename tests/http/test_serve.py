@@ -138,7 +138,8 @@ def test_who_gets_the_reply_does_not_see_the_payload(command, tokens):
     assert [one["task"] for one in api.call("GET", f"/v1/tasks?root={task}", token=tokens["worker"])[1]] == [task]
     assert api.call("GET", f"/v1/tasks/{task}?wait=1", token=tokens["worker"])[0] == 404
     status, text, _ = api.page(f"/tasks/{task}", Cookie=f"recovery={tokens['other']}")
-    assert (status, "s3cr3t" in text) == (200, False)
+    assert status == 200
+    assert "s3cr3t" not in text
 
 
 @on_sqlite
@@ -330,7 +331,8 @@ def test_a_page_for_people(command, tokens):
     assert {"HttpOnly", "SameSite=lax", "Secure"} < set(headers["set-cookie"].split("; "))
     boss, other = ({"Cookie": f"recovery={tokens[name]}"} for name in ("boss", "other"))
     status, text, headers = api.page("/", **boss)
-    assert (status, "m-1" in text) == (200, True)
+    assert status == 200
+    assert "m-1" in text
     assert "script-src 'self'" in headers["content-security-policy"]
     assert "m-1" not in api.page("/", **other)[1]
     assert api.page(f"/tasks/{task}", **other)[0] == 404

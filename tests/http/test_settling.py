@@ -186,7 +186,8 @@ def test_5_10_resolve_on_the_page(api, firm):
     path = f"/tasks/{sent(firm, 'pay')[0].task_id}"
     assert f'href="{path}">call to' in page.get(f"/tasks/{request}").html
     assert "ends the whole request" in page.text
-    assert ("keeps these later steps" in page.get(path).text, "only attempt may" in page.text) == (True, False)
+    assert "keeps these later steps" in page.get(path).text
+    assert "only attempt may" not in page.text
     assert page.post(path, do="resolve", result="receipt <evil>").status == 422
     page.get(path).post(path, do="resolve", result='"receipt <evil>"', why="The bank has it.")
     assert firm.task(request).retried_as in html.unescape(page.html)

@@ -79,7 +79,8 @@ def test_6_9_a_hidden_payload_hides_its_function_and_its_progress(shop, opened_a
             assert (task.started_at, task.progress, task.fraction) == (1000, None, None)
         assert other.tasks(root=task_id, function="export") == other.tasks(function="export") == []
         (task,) = sender.tasks(root=task_id, function="export")
-    assert (task.progress, "s3cr3t" in repr(task)) == ("s3cr3t", False)
+    assert task.progress == "s3cr3t"
+    assert "s3cr3t" not in repr(task)
 
 
 @on_sqlite

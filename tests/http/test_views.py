@@ -191,7 +191,8 @@ def test_the_chart_samples_older_tasks_but_misses_no_rare_failure(api, queue, en
 def test_8_17_signing_in_leads_to_the_wanted_page_and_to_no_other_site(api, firm):
     token, wanted = firm.create_token("boss"), "/tasks?queue=a%2Fb&state=asked"
     status, page, _ = api.page(api.page(wanted)[2]["location"])
-    assert (status, f'name="next" value="{html.escape(wanted)}"' in page) == (200, True)
+    assert status == 200
+    assert f'name="next" value="{html.escape(wanted)}"' in page
     assert html.escape(wanted) in api.page("/login", urlencode({"token": "wrong", "next": wanted}))[1]
     foreign = ("//a.example", "/\\a.example", "https://a.example", "/\t/a.example", "/tasks\n", "/login/code", "")
     for place, location in ((wanted, wanted), *((place, "/") for place in foreign)):
@@ -207,9 +208,11 @@ def test_the_overview_has_two_questions_and_offers_no_answer_to_a_cut_one(api, f
     for text in ("Long " * 100 + "end?", *(f"Number {number}?" for number in range(51))):
         started(firm, lambda payload, task, text=text: task.ask("boss", text, ["yes", "no"]))
     boss = Visitor(api, "boss", answers=True).get("/")
-    assert (boss.html.count("<article"), boss.html.count(">yes</button>"), "end?" in boss.text) == (2, 1, False)
+    assert (boss.html.count("<article"), boss.html.count(">yes</button>")) == (2, 1)
+    assert "end?" not in boss.text
     assert "All 50+ open questions" in boss.text
-    assert (boss.get("/questions").html.count(">yes</button>"), "end?" in boss.text) == (50, True)
+    assert boss.get("/questions").html.count(">yes</button>") == 50
+    assert "end?" in boss.text
     for rights, may_send in (({"operates": True}, False), ({"sends_to": ["code"]}, True)):
         assert ('href="/send"' in Visitor(api, "root", **rights).get("/").html) == may_send
 

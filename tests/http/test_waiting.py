@@ -88,7 +88,8 @@ def test_6_13_a_worker_takes_only_the_steps_that_its_token_allows(client, api, q
     worker = client("firm", **RIGHTS)
     for handler in (lambda _, task: task.call("bank", {}), lambda _, task: task.ask("bank", "May I?")):
         task = worker.task(started(worker, handler))
-        assert (task.state, task.attempts, "'bank'" in task.reason) == ("failed", 1, True)
+        assert (task.state, task.attempts) == ("failed", 1)
+        assert "'bank'" in task.reason
     token, not_working = queue.create_token("firm", **RIGHTS), queue.create_token("firm", sends_to=["code"])
     worker.send("request", {})
     claim = {"claim": api.call("POST", "/v1/queues/request/claim", {}, token)[1]}

@@ -75,8 +75,10 @@ def test_14_20_a_body_that_gives_no_name_is_a_recorded_refusal(api, queue):
     hook = github(queue, emit="order:{data.order}")
     for number, order in enumerate(UNUSABLE):
         status, answer = pay(api, hook, order, f"d-{number}")
-        assert (status, answer["field"], "s3cr3t" in str(answer)) == (422, "emit", False)
-    assert (len(refused(queue)), queue.tasks(), "s3cr3t" in repr(queue.webhooks())) == (len(UNUSABLE), [], False)
+        assert (status, answer["field"]) == (422, "emit")
+        assert "s3cr3t" not in str(answer)
+    assert (len(refused(queue)), queue.tasks()) == (len(UNUSABLE), [])
+    assert "s3cr3t" not in repr(queue.webhooks())
     assert pay(api, hook, 7, "large", "x" * 2_000_000)[0] == 413
     hook = github(queue, emit="order:{type}")
     assert [pay(api, hook, UNUSABLE[number], f"d-{number}")[0] for number in (0, 1)] == [202, 200]
@@ -123,7 +125,8 @@ def test_14_20_options_of_tasks_are_refused(queue):
 def test_the_commands_take_and_show_emit(command):
     create = ("webhook", "create", "shop", "--kind", "standard", "--to", "orders", "--emit", EMIT)
     refusal = command.run(*create, "--key", "{id}")
-    assert (refusal.code, "Leave out key" in refusal.err) == (2, True)
+    assert refusal.code == 2
+    assert "Leave out key" in refusal.err
     command.run(*create)
     (listed,) = command.run("webhook", "list", "--json").json_lines()
     assert (listed["kind"], listed["emit"]) == ("standard", EMIT)

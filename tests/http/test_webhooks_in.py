@@ -242,7 +242,8 @@ def test_14_7_a_refusal_needs_attention_until_it_is_redelivered(api, queue, cloc
     post(api, hook, b"s3cr3t", "broken")
     (concern,) = queue.overview().attention
     assert (concern.kind, concern.count, concern.command) == ("webhook_refused", 7, "recovery webhook list")
-    assert (queue.tasks(), "s3cr3t" in repr(queue.webhooks())) == ([], False)
+    assert queue.tasks() == []
+    assert "s3cr3t" not in repr(queue.webhooks())
     assert post(api, github(queue, fields=["action"]), large, "large")[0] == 202
     assert refused(queue) == sorted(cases.keys() - {"large"})
     clock.advance(3 * 86_400)
@@ -255,7 +256,9 @@ def test_14_6_and_14_7_a_standard_webhook_that_is_too_large_or_untimely_is_recor
     for name, minutes in (("late", 6), ("early", -60)):
         assert post(api, hook, PULL, name, age_minutes=minutes)[0] == 401
     reasons = {refusal.delivery_id: refusal.reason for refusal in queue.webhooks()[0].refused}
-    assert ("4194304 bytes" in reasons["huge"], "5 minutes" in reasons["late"], queue.tasks()) == (True, True, [])
+    assert "4194304 bytes" in reasons["huge"]
+    assert "5 minutes" in reasons["late"]
+    assert queue.tasks() == []
     assert (post(api, hook, PULL, "late")[0], refused(queue)) == (202, ["early", "huge"])
 
 

@@ -38,9 +38,11 @@ def test_14_19_a_body_that_gives_no_key_is_a_recorded_refusal(api, queue):
     hook = github(queue, key="order:{order}", rate="1/day")
     for number, body in enumerate([{"number": 7}, [], *({"order": value} for value in UNUSABLE)]):
         status, answer = post(api, hook, json.dumps(body).encode(), f"d-{number}")
-        assert (status, answer["field"], "s3cr3t" in str(answer)) == (422, "key", False)
+        assert (status, answer["field"]) == (422, "key")
+        assert "s3cr3t" not in str(answer)
     (concern,) = queue.overview().attention
-    assert (concern.count, queue.tasks(), "s3cr3t" in repr(queue.webhooks())) == (len(UNUSABLE) + 2, [], False)
+    assert (concern.count, queue.tasks()) == (len(UNUSABLE) + 2, [])
+    assert "s3cr3t" not in repr(queue.webhooks())
     assert post(api, github(queue, key="order:{number}", rate="1/day"), {"number": 7}, "d-0")[0] == 202
     assert "d-0" not in refused(queue)
 
@@ -65,7 +67,9 @@ def test_14_21_a_webhook_that_needs_a_newer_release_stores_nothing(api, queue, u
         connection.execute(sa.text("UPDATE recovery_webhooks SET options = replace(options, '+key', '+key+future')"))
     with unchanged():
         status, answer = post(api, hook)
-    assert (status, "Upgrade" in answer["detail"], post(api, other)[0]) == (503, True, 202)
+    assert status == 503
+    assert "Upgrade" in answer["detail"]
+    assert post(api, other)[0] == 202
     assert [listed.kind for listed in queue.webhooks()] == ["standard", "github+future"]
 
 

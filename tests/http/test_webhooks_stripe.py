@@ -17,7 +17,8 @@ def test_14_18_the_secret_must_come_from_stripe(queue):
     for name, secret in [("new", None), ("pulls", None), ("new", "sk_live_s3cr3t"), ("new", "whsec_"), ("new", 5)]:
         with pytest.raises(InvalidEnvelope) as refusal:
             queue.create_webhook(name, kind="stripe", to="q", secret=secret, replace=True)
-        assert (refusal.value.field, "s3cr3t" in str(refusal.value)) == ("secret", False)
+        assert refusal.value.field == "secret"
+        assert "s3cr3t" not in str(refusal.value)
     assert [hook.kind for hook in queue.webhooks()] == ["github"]
     assert stripe(queue).secret == queue.create_webhook("shop", kind="stripe", to="q", replace=True).secret
 
@@ -93,5 +94,6 @@ def test_14_18_a_refusal_during_an_outage_has_its_id(api, queue):
 def test_the_command_needs_the_secret_and_does_not_print_it(command):
     create = ("webhook", "create", "shop", "--kind", "stripe", "--to", "orders")
     refusal = command.run(*create)
-    assert (refusal.code, "--secret-file" in refusal.err) == (2, True)
+    assert refusal.code == 2
+    assert "--secret-file" in refusal.err
     assert command.run(*create, "--secret-file", "-", stdin="whsec_s3cr3t\n").out == "Path:    /hooks/shop\n"

@@ -66,4 +66,5 @@ def test_the_disk_is_filled():
 def test_unusable_options_are_refused(options, sentence):
     """The exit code is 2, and a sentence says what to do."""
     ran = torture(*options)
-    assert (ran.returncode, sentence in " ".join(ran.stderr.split())) == (2, True), ran.stderr
+    assert ran.returncode == 2, ran.stderr
+    assert sentence in " ".join(ran.stderr.split()), ran.stderr

@@ -94,7 +94,8 @@ def test_6_11_every_route_refuses_an_unknown_field_by_name(api, token):
             requests = [(f"{path}?colour=1", None)] + [(path, {"colour": 1} | message)] * ("requestBody" in operation)
             for request in requests:
                 status, problem = api.call(method.upper(), *request, token, **ANNOUNCED)
-                assert (status, problem["field"], "'colour'" in problem["detail"]) == (422, "colour", True), request
+                assert (status, problem["field"]) == (422, "colour"), request
+                assert "'colour'" in problem["detail"], request
     assert api.call("POST", "/v1/claims/renew", {"claim": claim}, token, **ANNOUNCED)[0] == 200
     assert api.call("POST", "/v1/tasks", message | {"parent": claim}, token, **ANNOUNCED)[0] == 202
     assert api.call("POST", "/v1/claims/renew", {"claim": claim, "result": 5}, token)[0] == 200
@@ -138,7 +139,8 @@ def test_6_11_this_client_uses_a_service_of_2c0ea14(released, command, monkeypat
     command.url = api.url
     assert command.run("send", "--to", "code", "--id", "m-1", "hello").code == 0
     refused = command.run("work", "--handler", "work_of:ok", "--queue", "code", "--drain")
-    assert (refused.code, "Upgrade the service" in refused.err) == (2, True)
+    assert refused.code == 2
+    assert "Upgrade the service" in refused.err
     with Queue.open(api.url) as queue:
         queue.finish(queue.claim("w", ["code"]), 5)
     for arguments in (["wait", "m-1"], ["show", "m-1"], ["list"], ["retry", "--state", "failed", "--yes"]):

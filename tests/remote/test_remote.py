@@ -194,7 +194,8 @@ def check_end_after_revoking(elsewhere, command, worker):
     with Queue.open(command.url) as queue:
         queue.revoke_tokens("shop")
     ended = elsewhere.end(worker)
-    assert (ended.code, "revoked" in ended.err) == (2, True)
+    assert ended.code == 2
+    assert "revoked" in ended.err
 
 
 @pytest.mark.slow

@@ -77,7 +77,8 @@ def test_debug_log(database_url, caplog):
     with caplog.at_level(logging.DEBUG, "sqlalchemy.engine"), Queue.open(database_url, principal="me") as queue:
         queue.send("default", {"card": "4242-secret"})
         assert queue.claim("w").payload == queue.tasks()[0].payload
-        assert ("inbox" in caplog.text, "4242-secret" in caplog.text) == (True, False)
+        assert "inbox" in caplog.text
+        assert "4242-secret" not in caplog.text
         ordinary = sa.create_engine(queue.engine.url)
         with ordinary.connect() as connection:
             connection.exec_driver_sql("SELECT payload FROM inbox").all()

@@ -39,7 +39,8 @@ def test_each_attempt_is_a_span(queue, spans):
     Worker(queue, handler).run(drain=True)
     first, second = spans.get_finished_spans()
     assert (first.name, first.attributes["messaging.message.id"]) == ("process default", "m-1")
-    assert (second.attributes["error.type"], "secret" in second.to_json()) == ("ValueError", False)
+    assert second.attributes["error.type"] == "ValueError"
+    assert "secret" not in second.to_json()
     assert first.links == ()
 
 

@@ -210,7 +210,8 @@ def test_4_23_an_exception_group_shows_its_members(queue, clock, capsys, errors,
     assert (task.state, task.attempts, task.available_at - clock.now) == (state, attempts, delay)
     assert [text for text in texts if text not in (task.reason or task.last_error)] == []
     printed = capsys.readouterr().err
-    assert ("in fail" in printed, "c4n4ry" in printed + outcome.error) == (bool(attempts), False)
+    assert ("in fail" in printed) == bool(attempts)
+    assert "c4n4ry" not in printed + outcome.error
 
 
 @only_sqlite

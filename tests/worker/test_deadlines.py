@@ -55,4 +55,5 @@ def test_5_4_a_long_reason_leaves_room_for_the_deadline(open_queue):
     task_id = queue.send("default", {}).task_id
     queue.fail(queue.claim("w"), "x" * 5_000, delay=8 * DAY)
     reason = queue.task(task_id).reason
-    assert (len(reason), "expires_in" in reason) == (2_048, True)
+    assert len(reason) == 2_048
+    assert "expires_in" in reason

@@ -191,7 +191,8 @@ def test_13_10_a_schedule_that_is_left_behind_is_named(queue, clock, caplog, opt
     minutes(clock, 4, new, old)
     minutes(clock, 1, new)
     command = f"recovery schedule remove {NAME}"
-    assert (commands(), command in caplog.text) == ([], False)
+    assert commands() == []
+    assert command not in caplog.text
     minutes(clock, 4, new)
     assert (commands(), caplog.text.count(command)) == ([command] if "name" in options else [], 1)
     queue.remove_schedule(NAME)

@@ -118,7 +118,8 @@ def test_17_2_a_cancel_reaches_a_limited_queue_before_the_next_renewal(open_queu
         queue.cancel(task_id)
         cancelled_at = time.monotonic()
         wait_for(lambda: outcomes)
-    assert (outcomes[0].kind, time.monotonic() - cancelled_at < 10) == ("lost", True)
+    assert outcomes[0].kind == "lost"
+    assert time.monotonic() - cancelled_at < 10
 
 
 class Colour(enum.Enum):
@@ -183,8 +184,10 @@ def test_4_21_a_forbidden_field_or_an_unknown_member_is_left_to_a_newer_worker(q
     if part is None:
         assert (task.state, len(failures)) == ("failed", 1)
     else:
-        assert (task.state, task.attempts, failures, part in task.last_error) == ("pending", 0, [], True)
-        assert ("function_unknown" in attention(queue), "c4n4ry" in caplog.text) == (True, False)
+        assert (task.state, task.attempts, failures) == ("pending", 0, [])
+        assert part in task.last_error
+        assert "function_unknown" in attention(queue)
+        assert "c4n4ry" not in caplog.text
 
 
 @pytest.mark.parametrize("overlap", [False, True])
@@ -203,7 +206,8 @@ def test_13_9_cron_takes_the_options_of_a_schedule_and_skipping_needs_attention(
         assert "schedules_skipping" not in attention(queue)
         clock.advance(60 if minute else 21)
         run_claimable(queue, app)
-    assert (len(runs), "schedules_skipping" in attention(queue)) == (4 if overlap else 1, not overlap)
+    assert len(runs) == (4 if overlap else 1)
+    assert ("schedules_skipping" in attention(queue)) == (not overlap)
     queue.cancel(sent(queue)[0].task_id)
     assert "schedules_skipping" not in attention(queue)
 
@@ -310,4 +314,5 @@ def test_9_19_threads_with_patched_sockets_get_a_warning(command, shop, slots):
     patch = "from gevent import monkey\nmonkey.patch_all(thread=False, queue=False)\n"
     (command.folder / "shop.py").write_text(patch + SHOP)
     ran = command.run("work", "--app", "shop:app", "--queue", "default", "--slots", slots, "--drain")
-    assert (ran.code, "gevent has patched sockets" in ran.err) == (0, slots > 1), ran
+    assert ran.code == 0, ran
+    assert ("gevent has patched sockets" in ran.err) == (slots > 1), ran

@@ -147,7 +147,8 @@ def test_4_20_a_payload_that_does_not_fit_fails_at_once(queue, app, payload, tex
     queue.send("default", payload)
     run_claimable(queue, app)
     (task,) = sent(queue)
-    assert (task.state, task.attempts, text in task.reason) == ("failed", 1, True)
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert text in task.reason
 
 
 def test_4_19_each_function_has_its_own_limits(queue, app, clock):
@@ -336,7 +337,8 @@ def test_4_22_contexts_nest_and_can_fail_an_attempt(queue, app):
     run_claimable(queue, app)
     first, second = (task.last_error for task in sent(queue))
     assert events == ["outer", "inner", "outer"]
-    assert ("no commit" in first, "needs an async handler" in second) == (True, True)
+    assert "no commit" in first
+    assert "needs an async handler" in second
     with pytest.raises(Misconfigured, match="Do not call it"):
         app.around(outer())
 

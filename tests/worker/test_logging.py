@@ -95,7 +95,8 @@ def test_4_29_all_that_the_worker_writes_is_json(command, queue, configures):
     assert (own["message"], own["parcel"], own["task_id"], own["function"]) == ("Shipping", 7, task_id, "ship")
     assert "in ship" in trace["traceback"]
     assert (ending["level"], ending["task_id"], ending["state"], ending["attempt"]) == ("WARNING", task_id, "failed", 1)
-    assert (ran.out, "hunter2" in ran.err) == ("", False)
+    assert ran.out == ""
+    assert "hunter2" not in ran.err
 
 
 @pytest.mark.slow
@@ -117,7 +118,8 @@ def test_4_29_a_null_handler_hides_no_warning(command, queue):
 @on_sqlite
 def test_a_wrong_log_format_is_refused(command):
     ran = command.run("work", "--app", "shop:app", "--log-format", "xml")
-    assert (ran.code, "text or json" in ran.err) == (2, True)
+    assert ran.code == 2
+    assert "text or json" in ran.err
 
 
 @on_sqlite
@@ -125,7 +127,8 @@ def test_a_wrong_log_format_is_refused(command):
 def test_an_import_error_is_shown_whole_on_request(command, words):
     (command.folder / "shop.py").write_text("import os\nos.environ['SHOP_' + 'HOST']")
     brief = command.run(*words, "--app", "shop:app")
-    assert ("RECOVERY_TRACEBACK=1" in brief.err + brief.out, "SHOP_HOST" in brief.err + brief.out) == (True, False)
+    assert "RECOVERY_TRACEBACK=1" in brief.err + brief.out
+    assert "SHOP_HOST" not in brief.err + brief.out
     assert "KeyError: 'SHOP_HOST'" in command.run(*words, "--app", "shop:app", RECOVERY_TRACEBACK="1").err
 
 

@@ -100,7 +100,8 @@ def test_4_24_a_worker_that_is_killed_after_its_grace_is_not_listed(command, que
 @pytest.mark.slow
 def test_a_second_handler_is_refused(command):
     ran = command.run("work", "--handler", "work_of:ok", "--handler", "work_of:raises", "--drain")
-    assert (ran.code, "recovery.App" in ran.err) == (2, True)
+    assert ran.code == 2
+    assert "recovery.App" in ran.err
 
 
 @on_sqlite

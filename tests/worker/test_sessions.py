@@ -404,7 +404,8 @@ def test_4_25_a_send_that_nobody_commits_gets_a_warning(shop, way, caplog, commi
         shop.app.around(session.begin)
     forward = way.task(name="forward")(lambda: shop.queue.on(session).send("mail", {}).ack)
     assert shop.run(forward.message()).state == "done"
-    assert (bool(sent(shop.queue, "mail")), "did not commit afterwards" in caplog.text) == (commits, not commits)
+    assert bool(sent(shop.queue, "mail")) == commits
+    assert ("did not commit afterwards" in caplog.text) == (not commits)
 
 
 @pytest.mark.parametrize("change", ["added", "modified", "raw"])
@@ -480,7 +481,8 @@ def test_4_26_a_rollback_by_the_driver_fails_the_task(shop):
         session.connection().connection.rollback()
         session.execute(sa.insert(Point).values(order_id=8))
 
-    assert ("ended before the worker" in shop.run(reward.message()).reason, shop.points()) == (True, [])
+    assert "ended before the worker" in shop.run(reward.message()).reason
+    assert shop.points() == []
 
 
 @pytest.mark.parametrize("way", ["threads"], indirect=True)

@@ -284,7 +284,9 @@ def test_4_12_hundreds_of_slots(open_queue):
         return len(running)
 
     assert list(drain(queue, handler, slots=100).values()) == ["done"] * 600
-    assert (len(calls), max(calls) <= 100, queue.task(isolated).result) == (600, True, 0)
+    assert len(calls) == 600
+    assert max(calls) <= 100
+    assert queue.task(isolated).result == 0
 
 
 @only_postgresql

@@ -157,7 +157,9 @@ def test_5_11_what_has_no_json_form_fails_the_task(queue, kind, value, text):
     queue.send(work.message())
     run_claimable(queue, app)
     (task,) = sent(queue)
-    assert (task.state, task.attempts, text in task.reason, "c4n4ry" in task.reason) == ("failed", 1, True, False)
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert text in task.reason
+    assert "c4n4ry" not in task.reason
 
 
 @pytest.fixture(scope="module")
@@ -192,7 +194,8 @@ def test_5_11_a_committed_row_has_its_fields_or_is_refused(queue, engine, invoic
         run_claimable(queue, app)
     (task,) = sent(queue)
     if is_closed:
-        assert (task.state, task.attempts, "session.refresh" in task.reason) == ("failed", 1, True)
+        assert (task.state, task.attempts) == ("failed", 1)
+        assert "session.refresh" in task.reason
     else:
         assert task.result == ({"rows": [{"id": 1, "total": 90}]} if is_nested else {"id": 1, "total": 90})
 
@@ -211,7 +214,8 @@ def test_4_20_what_arrives_equal_but_poorer_is_warned_of_once(caplog, kind, valu
     function = echo(kind)
     assert [function.message(value).payload["data"] for _ in range(2)] == [plain] * 2
     (warning,) = caplog.messages
-    assert (text in warning, "c4n4ry" in warning) == (True, False)
+    assert text in warning
+    assert "c4n4ry" not in warning
 
 
 def test_4_20_what_loses_nothing_gives_no_warning(caplog):
@@ -263,7 +267,8 @@ def test_4_20_a_refusal_names_what_is_wrong_inside(kind, value, text):
     with pytest.raises(InvalidEnvelope) as refusal:
         echo(kind).message(value)
     assert text in str(refusal.value)
-    assert (refusal.value.field, "c4n4ry" in str(refusal.value)) == ("data", False)
+    assert refusal.value.field == "data"
+    assert "c4n4ry" not in str(refusal.value)
 
 
 FROZEN = """

@@ -53,5 +53,6 @@ def test_lists_and_metrics_show_the_function(command):
     assert "made_up" not in text
     assert "done     export() 'e-1'" in command.end(process).out
     listed = command.run("list").out
-    assert ("export() 'e-1'" in listed, "made_up()" in listed) == (True, True)
+    assert "export() 'e-1'" in listed
+    assert "made_up()" in listed
     assert "function 'export'" in " ".join(command.run("show", "e-1").out.split())

@@ -81,7 +81,8 @@ def test_a_refusal_names_the_true_cause(command):
     for content, cause in causes.items():
         (command.folder / "m").write_bytes(line("a").encode() + b"\r\n" + content)
         ran = command.run("send", "--as", "me", "m")
-        assert (ran.code, ran.err[:14], cause in ran.err) == (1, "Error: Line 2 ", True), ran.err
+        assert (ran.code, ran.err[:14]) == (1, "Error: Line 2 "), ran.err
+        assert cause in ran.err, ran.err
     assert command.counts().received == 1
 
 

@@ -19,7 +19,8 @@ def test_from_add_to_remove(command):
     for text in ("At 02:00 every day", "02:00 JST (2 times): missed", "the last task was open", "pending: nightly@"):
         assert text in listed
     refused = command.run(*ADD, "Other.")
-    assert (refused.code, "--replace" in refused.err) == (1, True)
+    assert refused.code == 1
+    assert "--replace" in refused.err
     assert command.run(*ADD, "--payload", '{"n": 1}', "--replace", "--json").json_lines()[0]["payload"] == {"n": 1}
     assert "recovery schedule unpause nightly" in command.run("schedule", "pause", "nightly", "--why", "\x1b[2J").out
     assert "paused: \\x1b[2J" in command.run("schedule", "list").out
@@ -29,5 +30,6 @@ def test_from_add_to_remove(command):
 def test_mistakes(command):
     for option, value in (("cron", "0 25 * * *"), ("payload", "{"), ("zone", "Mars"), ("expires-in", "1h30")):
         ran = command.run(*ADD, f"--{option}", value)
-        assert (ran.code, option in ran.err) == (2, True)
+        assert ran.code == 2
+        assert option in ran.err
     assert command.run("schedule", "list").out == "There are no schedules.\n"

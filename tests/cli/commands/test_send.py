@@ -53,7 +53,8 @@ def test_a_message_is_stored_before_the_next_is_read(command):
     assert command.counts().received == 1
     process.send_signal(signal.SIGINT)
     ran = command.end(process)
-    assert (ran.code, "Traceback" in ran.err) == (130, False)
+    assert ran.code == 130
+    assert "Traceback" not in ran.err
 
 
 @pytest.mark.slow
@@ -76,8 +77,10 @@ def test_wait(command):
         command.work(function)
     good, bad, still_open = (command.run("wait", name, "--timeout", 0.1) for name in ("good", "bad", "open"))
     assert (good.code, good.out, good.err) == (0, '{"n": 1}\n', "")
-    assert (bad.code, bad.out, "The task is failed" in bad.err) == (1, "", True)
-    assert (still_open.code, still_open.out, "has not ended yet" in still_open.err) == (1, "", True)
+    assert (bad.code, bad.out) == (1, "")
+    assert "The task is failed" in bad.err
+    assert (still_open.code, still_open.out) == (1, "")
+    assert "has not ended yet" in still_open.err
     assert "'code', but no worker serves the queue" in still_open.err
 
 
@@ -160,4 +163,6 @@ def test_flags_are_the_defaults_of_a_file(command, database_url):
 )
 def test_a_wrong_flag_sends_nothing(command, flags, text):
     ran = command.run("send", "--as", "me", "--text", "hello", *flags)
-    assert (ran.code, text in " ".join(ran.err.split()), command.counts().received) == (2, True, 0)
+    assert ran.code == 2
+    assert text in " ".join(ran.err.split())
+    assert command.counts().received == 0

@@ -121,7 +121,8 @@ def test_doctor_finds_a_queue_without_workers(queue):
 def test_doctor_without_tables(command, empty_url):
     """A database that cannot be used is a finding too."""
     ran = command.run("doctor", "--url", empty_url)
-    assert (ran.code, "recovery migrate" in ran.out) == (2, True)
+    assert ran.code == 2
+    assert "recovery migrate" in ran.out
 
 
 @on_sqlite

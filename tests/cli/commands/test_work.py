@@ -238,7 +238,9 @@ def test_a_handler_sends_tasks_in_nobodys_name(command):
     )
     command.send(line("a"), line("b"))
     ran = command.run("work", "--handler", "team:plan", "--drain")
-    assert (ran.code, "--as NAME" in ran.err, command.counts().open["pending"]) == (2, True, 2)
+    assert ran.code == 2
+    assert "--as NAME" in ran.err
+    assert command.counts().open["pending"] == 2
     assert command.run("work", "--handler", "team:plan", "--once", "--as", "me").out == "done     'b'\n"
 
 

@@ -27,4 +27,6 @@ def test_a_handler_that_cannot_be_loaded(command):
 @pytest.mark.slow
 def test_options_that_can_never_work_end_it(command):
     ran = command.run("up", "--port", free_port(), "--queue", "code")
-    assert (ran.code, "--handler" in ran.err, "Traceback" in ran.err) == (2, True, False)
+    assert ran.code == 2
+    assert "--handler" in ran.err
+    assert "Traceback" not in ran.err

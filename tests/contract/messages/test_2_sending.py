@@ -345,7 +345,8 @@ def test_2_9_senders_have_their_own_ids(queue):
     """Two senders may use the same message id."""
     one = queue.receive(envelope("same"), AUTH)
     two = queue.receive(envelope("same", sender="agent-b", payload={}), AUTH_B)
-    assert (one.task_id == two.task_id, two.duplicate) == (False, False)
+    assert one.task_id != two.task_id
+    assert two.duplicate is False
 
 
 @also_async

@@ -55,7 +55,8 @@ def test_17_1_a_call_replaces_all_limits(queue):
 def test_17_1_a_bad_limit_is_refused(queue, unchanged, field, value):
     with unchanged(), pytest.raises(InvalidEnvelope) as refusal:
         queue.limit(**{"queue": "default", field: value})
-    assert (refusal.value.field, len(str(refusal.value)) < 200) == (field, True)
+    assert refusal.value.field == field
+    assert len(str(refusal.value)) < 200
 
 
 def test_17_2_every_ending_frees_a_place(queue):
@@ -188,7 +189,8 @@ def test_17_6_a_handler_holds_its_queue_for_everybody(queue, clock, way, seconds
     assert queue.task(task_id).attempts == 0
     assert [claim.queue for claim in claims(queue, "default", "other")] == ["other"]
     clock.advance(held - 1)
-    assert (claims(queue), "The provider said 429." in queue.queues()[0].limit.reason) == ([], True)
+    assert claims(queue) == []
+    assert "The provider said 429." in queue.queues()[0].limit.reason
     clock.advance(1)
     assert (len(claims(queue)), queue.queues()[0].limit) == (1, None)
 

@@ -330,7 +330,9 @@ def test_11_33_a_budget_that_is_spent_while_it_asks_strands_nothing(queue, publi
     publisher.run()
     publisher.run()
     (task,) = queue.tasks(queue="publish")
-    assert (task.state, "budget" in task.reason, queue.questions(), publisher.claims) == ("failed", True, [], [])
+    assert task.state == "failed"
+    assert "budget" in task.reason
+    assert (queue.questions(), publisher.claims) == ([], [])
 
 
 def test_11_33_the_limits_of_a_chain_do_not_stop_the_question(open_queue):

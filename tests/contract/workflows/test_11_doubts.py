@@ -152,7 +152,8 @@ def test_11_5_an_error_from_a_failed_call_counts_as_that_failure(queue, firm):
 
     request = queue.send("request", {}).task_id
     firm.run()
-    assert (queue.task(request).attempts, "not shipped" in queue.task(request).reason) == (1, True)
+    assert queue.task(request).attempts == 1
+    assert "not shipped" in queue.task(request).reason
     assert "named 'apology'" in queue.retry(request).warnings[0]
     firm.run()
     firm.bank.closed.clear()
@@ -302,7 +303,8 @@ def test_16_1_a_cost_is_counted_or_warned_of(queue, way, caplog):
     run_claimable(queue, way.app)
     contexts[0].run(report_cost, 4)
     is_alone = way.name == "main thread"
-    assert (queue.task(request).cost_usd, "A cost of $1.00" in caplog.text) == (2 + is_alone, not is_alone)
+    assert queue.task(request).cost_usd == 2 + is_alone
+    assert ("A cost of $1.00" in caplog.text) == (not is_alone)
     assert "A cost of $4.00 belongs to no running task" in caplog.text
 
 

@@ -102,7 +102,9 @@ def test_11_22_what_may_not_change_under_a_name(queue, before, after, words):
     task = deployed(
         queue, lambda _, task: [before(task.named("x")), ask(task)], lambda _, task: [after(task.named("x")), ask(task)]
     )
-    assert (task.state, words in task.reason, "'x'" in task.reason) == ("failed", True, True)
+    assert task.state == "failed"
+    assert words in task.reason
+    assert "'x'" in task.reason
 
 
 def test_11_23_a_named_call_keeps_its_key_until_it_is_taken_from_the_start(queue):
@@ -143,7 +145,8 @@ def test_11_23_after_a_restore_a_call_has_its_id_and_a_question_a_new_one(open_q
     call, question = ids([])
     restore(database_url, tmp_path / "copy.db")
     same_call, new_question = ids(["added"])
-    assert (same_call, new_question != question) == (call, True)
+    assert same_call == call
+    assert new_question != question
 
 
 def test_11_24_names_can_be_added_and_taken_away_again(queue):
@@ -190,7 +193,8 @@ def test_11_25_unnamed_steps_that_differ_go_on_and_need_attention(queue, clock, 
     task = deployed(queue, lambda _, task: [task.once(str, "ann"), task.ask("boss", "Go?")], after)
     assert (task.state, attention(queue)) == ("done", {"steps_differ": 1})
     assert remark in str(queue.explain(task.task_id))
-    assert (remark in caplog.text, "ann" in caplog.text) == (True, False)
+    assert remark in caplog.text
+    assert "ann" not in caplog.text
     clock.advance(86_401)
     assert attention(queue) == {}
 
@@ -205,7 +209,8 @@ def test_11_25_a_renamed_step_is_predicted_and_needs_attention(queue, command, m
     monkeypatch.setitem(sys.modules, "firm", types.SimpleNamespace(handler=named("pay-ann")))
     monkeypatch.setattr(sys, "path", list(sys.path))
     ran = command.run("doctor", "--handler", "firm:handler", "--queue", "request")
-    assert (ran.code, "step 1 would be taken again" in " ".join(ran.out.split())) == (1, True)
+    assert ran.code == 1
+    assert "step 1 would be taken again" in " ".join(ran.out.split())
     run_request(queue, app_of(request=named("pay-ann"), echo=echo), task_id, answers={"boss": "yes"})
     assert attention(queue) == {"steps_differ": 1}
 
@@ -233,7 +238,8 @@ def test_11_2_a_stored_step_is_not_validated_again(queue, clock):
 def test_11_4_a_step_that_asks_for_more_time_than_its_request_has(queue, caplog):
     for days, is_warned in ((7, False), (14, True)):
         task_id = started(queue, lambda _, task, days=days: task.ask("boss", "Go?", expires_in=days * 86_400))
-        assert ("more time" in str(queue.explain(task_id)), "more time" in caplog.text) == (is_warned, is_warned)
+        assert ("more time" in str(queue.explain(task_id))) == is_warned
+        assert ("more time" in caplog.text) == is_warned
 
 
 def release(*, has_names, is_changed, effects):

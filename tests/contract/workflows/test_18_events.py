@@ -169,9 +169,11 @@ def test_18_1_an_event_is_purged_after_the_retention(queue, shop, clock, engine)
 def test_18_1_a_bad_name_is_refused(queue, shop, name, unchanged):
     with unchanged(), pytest.raises(InvalidEnvelope) as refusal:
         shop.emit(name, to="request")
-    assert (refusal.value.field, len(str(refusal.value)) < 300) == ("name", True)
+    assert refusal.value.field == "name"
+    assert len(str(refusal.value)) < 300
     task = queue.task(started(queue, lambda payload, task: task.wait_for(name, sender="shop")))
-    assert (task.state, task.attempts, "a step was refused: name must" in task.reason) == ("failed", 1, True)
+    assert (task.state, task.attempts) == ("failed", 1)
+    assert "a step was refused: name must" in task.reason
 
 
 @on_sqlite

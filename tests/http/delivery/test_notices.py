@@ -146,7 +146,8 @@ def test_14_16_a_notice_outlives_its_dispatcher_and_a_restore(firm, clock, new_s
     assert not to_boss(firm, site).step()
     firm.restored() if is_restored else None
     to_boss(firm, site).run(drain=True)
-    assert (delivered(site), clock.now >= lost.lease_until) == ([question.task_id], not is_restored)
+    assert delivered(site) == [question.task_id]
+    assert (clock.now >= lost.lease_until) == (not is_restored)
     with pytest.raises(Fenced):
         firm.runtime.settle_notice(lost, delivered=False)
 
@@ -278,7 +279,8 @@ def test_14_15_the_commands_deliver_show_and_replay_a_notice(command, new_site):
     assert "has no notice yet" in command.run("replay", short).err
     deliver = ("deliver", "--questions", "--to", f"boss={site.url}", "--drain")
     ran = command.run(*deliver, RECOVERY_WEBHOOK_SECRET=SECRET)
-    assert (ran.code, "Publish" in ran.out + ran.err) == (1, False)
+    assert ran.code == 1
+    assert "Publish" not in ran.out + ran.err
     assert ran.out.startswith(f"dead     question {short} from 'firm' to 'boss'  ")
     assert "1 question could not be delivered" in command.run("status").out
     assert f"recovery replay {short}" in " ".join(command.run("show", short).out.split())
@@ -301,7 +303,9 @@ def test_14_15_mistakes_in_the_options_start_nothing(command, firm, new_site):
         ("without a path", [*hook, "--questions", "--page-url", "https://:s3cr@queue.example"]),
     ):
         ran = command.run("deliver", "--once", *options, RECOVERY_WEBHOOK_SECRET=SECRET)
-        assert (ran.code, words in " ".join(ran.err.split()), "s3cr" in ran.err) == (2, True, False), ran.err
+        assert ran.code == 2, ran.err
+        assert words in " ".join(ran.err.split()), ran.err
+        assert "s3cr" not in ran.err, ran.err
     with pytest.raises(Misconfigured, match="whose questions"):
         Dispatcher(firm, WebhookReceiver(site.url, SECRET), questions=True)
 

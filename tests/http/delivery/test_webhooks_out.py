@@ -152,4 +152,6 @@ def test_14_11_a_mistake_in_the_options_starts_nothing(command, new_site):
         ("--apply", ["--to", f"a={url}", "--apply", "work_of:note_reply"]),
     ):
         ran = command.run("deliver", "--once", *options)
-        assert (ran.code, words in ran.err, "s3cr" in ran.err) == (2, True, False), ran.err
+        assert ran.code == 2, ran.err
+        assert words in ran.err, ran.err
+        assert "s3cr" not in ran.err, ran.err
