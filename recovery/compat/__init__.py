@@ -1,1 +1,1 @@
-"""Names and import paths of earlier releases, as thin wrappers over today's."""
+"""Backward compatibility: the names and import paths of earlier releases, as thin wrappers around the current code."""

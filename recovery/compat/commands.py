@@ -1,4 +1,4 @@
-"""`recovery explain`, the name that `recovery show` had in 905cba8."""
+"""Command-line syntax of earlier releases: `recovery explain` (now `recovery show`), and `--check` without a value."""
 
 from __future__ import annotations
 
@@ -21,7 +21,11 @@ def explain(
 
 
 def with_former_check(words: list[str], flag: str) -> list[str]:
-    """Put `flag` in place of a `--check` without a command, which only checks the options of `recovery work`."""
+    """Return the command-line arguments, with `--check` replaced by `flag` if no command follows it.
+
+    In earlier releases, `recovery work --check` only validated the options. Now `--check` takes a command, and `flag`
+    is the option that has the old meaning.
+    """
     end = words.index("--") if "--" in words else len(words)
     if "--check" not in words[:end]:
         return words

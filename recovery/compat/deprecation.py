@@ -1,4 +1,4 @@
-"""The warning for what only an earlier release documents."""
+"""Helpers that emit a DeprecationWarning when a program uses the API of an earlier release."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _has_warned = ContextVar("recovery.has_warned", default=False)
 
 
 def warn(old: str, remedy: str) -> None:
-    """Warn at the line of the caller's own program: Python shows and filters warnings by that line."""
+    """Emit a DeprecationWarning that points to the first stack frame outside this library.
+
+    Python displays and filters warnings by their source line, so that line must be in the user's code.
+    """
     level = 1
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] in ("recovery", "dataclasses"):
@@ -26,12 +29,12 @@ def warn(old: str, remedy: str) -> None:
 
 
 def deprecated(remedy: str) -> Callable[[F], F]:
-    """Make a method warn at each call."""
+    """Return a decorator that makes a method emit a DeprecationWarning, with `remedy` as advice, on each call."""
     return lambda method: _with_warning(method, lambda _: warn(f"{method.__name__}()", remedy))
 
 
 def accepts_settle(method: F) -> F:
-    """Make a method that claims accept the former argument `settle`, which only causes a warning."""
+    """Decorate a claim method to accept the removed `settle` argument, which is ignored with a DeprecationWarning."""
 
     @wraps(method)
     def call(*args: Any, settle: bool | None = None, **kwargs: Any) -> Any:  # noqa: ARG001 - it has no effect
@@ -48,7 +51,7 @@ def accepts_settle(method: F) -> F:
 
 
 def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
-    """Wrap a method so that `warn_of_call` gets the keyword arguments of each call first."""
+    """Wrap a method so that `warn_of_call` is called with the keyword arguments before each call."""
 
     @wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -61,7 +64,10 @@ def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) 
 
 
 def warns_like(method: Callable[..., Any], coroutine: F) -> F:
-    """Let the coroutine for a method warn in its place. The method runs in a thread, far from the caller's line."""
+    """Wrap the async version of a method so that it emits the method's deprecation warning, if there is one.
+
+    The method itself runs in another thread, where its warning could not point to the caller's line.
+    """
     warn_of_call = getattr(method, "deprecation", None)
     if warn_of_call is None:
         return coroutine

@@ -1,4 +1,7 @@
-"""Fields of 905cba8 that later releases renamed. They stay in the records, and out of the service's JSON."""
+"""Support for dataclass fields of the first release (905cba8) that were later renamed.
+
+The old fields remain on the dataclasses, but are left out of the service's JSON.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +12,17 @@ from recovery.compat.deprecation import warn
 
 
 def former_field(*, kw_only: bool = True) -> Any:
-    """Declare such a field. The library fills it in."""
+    """Declare a dataclass field that exists only for backward compatibility. The library sets its value."""
     return field(default=None, kw_only=kw_only, repr=False, compare=False, metadata={"former": True})
 
 
 def current_fields(kind: Any) -> tuple[str, ...]:
-    """Return the names of the fields of a dataclass, without the former ones."""
+    """Return the field names of a dataclass, except for those declared with `former_field`."""
     return tuple(member.name for member in fields(kind) if "former" not in member.metadata)
 
 
 def current_dict(record: Any) -> Any:
-    """Like `dataclasses.asdict`, without the former fields."""
+    """Convert a dataclass to a dict like `dataclasses.asdict`, but without the fields declared with `former_field`."""
     if isinstance(record, tuple):
         return tuple(map(current_dict, record))
     if not is_dataclass(record):
@@ -28,9 +31,10 @@ def current_dict(record: Any) -> Any:
 
 
 def join_backoff_names(backoff: Any) -> None:
-    """Give `first` and `first_seconds` the same value, and `cap` and `cap_seconds`.
+    """Synchronize a Backoff's `first` and `cap` with their deprecated aliases, `first_seconds` and `cap_seconds`.
 
-    `dataclasses.replace` passes both names. `_joined` has the values before, and so shows which name was changed.
+    `dataclasses.replace` passes both a field and its alias. The previous values are kept in `_joined`, to detect which
+    of the two was changed.
     """
     for name, before in zip(("first", "cap"), backoff._joined or (None, None), strict=True):
         former = getattr(backoff, f"{name}_seconds")

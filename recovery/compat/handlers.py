@@ -1,4 +1,4 @@
-"""How handlers of earlier releases are called, and what they expect of their `claim`."""
+"""Adapts handlers that were written for earlier releases to the current calling convention."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from recovery.model.encoding.annotations import signature_of
 
 
 def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function of the payload for a class or for a function of `claim` alone. Any other stays as it is."""
+    """Adapt a deprecated form of handler, and return any other handler unchanged.
+
+    A callable class is instantiated. A function whose first parameter is `claim` is wrapped to take `(payload, claim)`.
+    """
     if isinstance(handler, type) and any("__call__" in vars(base) for base in handler.__mro__):
         warn("A class as a handler", "Name an instance of it.")
         try:

@@ -1,4 +1,4 @@
-"""Methods of 905cba8, made from today's. Each warns, and names its replacement."""
+"""Deprecated queue methods of the first release (905cba8). Each one emits a warning that names its replacement."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ R = TypeVar("R")
 
 
 class FormerRun:
-    """A base of `Receiver`."""
+    """A mixin that adds the deprecated `run` method to `Receiver` and to the queue."""
 
     @deprecated("Write `with queue.engine.begin() as connection`, and use queue.on(connection) in it.")
     def run(self: Any, work: Work[R], kind: Kind) -> R:
@@ -38,7 +38,7 @@ class FormerRun:
 
 
 class FormerQuiet:
-    """A base of `AsyncQueue` and `RemoteQueue`."""
+    """A mixin that adds the deprecated `quiet` property to the queue classes."""
 
     @property
     def quiet(self) -> None:
@@ -46,7 +46,7 @@ class FormerQuiet:
 
 
 class FormerMethods(FormerRun, FormerQuiet):
-    """A base of `Methods`. Each method is one transaction."""
+    """A mixin that adds the deprecated queue methods to `Methods`. Each method runs in one transaction."""
 
     @deprecated("Use finish() and claim(), or finish_batch() and claim_batch().")
     def finish_and_claim(
@@ -80,7 +80,7 @@ class FormerMethods(FormerRun, FormerQuiet):
 
         def settle(unit: Unit) -> list[Verdict]:
             outbox = ReplyRepository(unit)
-            # All at once, so that batches in opposite orders do not wait for each other.
+            # Lock all replies at once, so that two batches in opposite orders do not deadlock.
             outbox.lock(_reply_id(item).removeprefix(REPLY_PREFIX) for item in settlements)
             return [_settle(outbox, item) for item in settlements]
 
@@ -88,7 +88,7 @@ class FormerMethods(FormerRun, FormerQuiet):
 
 
 def attach_to_repositories() -> None:
-    """Give the public repositories the former methods that they shared with the queue."""
+    """Add the deprecated queue methods to the public repositories that also had them in earlier releases."""
     owners = {
         "finish_and_claim": TaskRepository,
         "claim_reply_batch": OutboxRepository,

@@ -1,4 +1,4 @@
-"""Import paths of earlier releases. An old path gives the same module as the new one, never a copy."""
+"""Keeps the import paths of earlier releases working. An old path imports the same module object as the new path."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ MOVED: Final = {
     "recovery.worker.scheduler": "recovery.worker.execution.scheduler",
     "recovery.worker.slots": "recovery.worker.execution.slots",
 }
-"""The modules of a package move with it."""
+"""Maps each old module path to its current path. An entry for a package also covers the modules directly in it."""
 CONTENTS_MOVED: Final = {
     "recovery.repositories.journal": "recovery.repositories.entries",
     "recovery.repositories.outbox": "recovery.repositories.replies",
@@ -178,11 +178,11 @@ CONTENTS_MOVED: Final = {
     "recovery.storage.backends.sqlite": "recovery.storage.backends.sqlite.backend",
     "recovery.storage.transactions": "recovery.compat.settings",
 }
-"""Modules that still exist, each with the module that now has some of its former names."""
+"""Maps each module that still exists, but lost some of its names, to the module that now defines those names."""
 
 
 def current_path(path: str) -> str | None:
-    """Return where a module is today, or None if it has not moved."""
+    """Return the current import path for an old module path, or None if the module has not moved."""
     if path in MOVED:
         return MOVED[path]
     package, _, name = path.rpartition(".")
@@ -190,7 +190,7 @@ def current_path(path: str) -> str | None:
 
 
 class MovedModules(MetaPathFinder, Loader):
-    """Imports a module by its old path."""
+    """An import hook that resolves an old module path to the module at its current path."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
@@ -199,14 +199,14 @@ class MovedModules(MetaPathFinder, Loader):
         return None if current is None or find_spec(current) is None else ModuleSpec(fullname, self)
 
     def exec_module(self, module: ModuleType) -> None:
-        # An import returns whatever is in `sys.modules` afterwards.
+        # The import statement returns the entry in `sys.modules`, so replace it with the real module.
         sys.modules[module.__name__] = import_module(str(current_path(module.__name__)))
 
 
 def install() -> None:
-    """Make the old paths importable."""
+    """Install the import hooks that make old module paths and moved names importable."""
     sys.meta_path.insert(0, MovedModules())
-    # A first import of this path would replace the function `recovery.migrate` by the module.
+    # Register this path now. Importing it later would replace the function `recovery.migrate` with the module.
     sys.modules["recovery.migrate"] = import_module(MOVED["recovery.migrate"])
     for path, new_home in CONTENTS_MOVED.items():
         vars(import_module(path))["__getattr__"] = _getter_of_moved_names(path, new_home)
@@ -225,7 +225,10 @@ def _getter_of_moved_names(path: str, new_home: str) -> Callable[[str], Any]:
 
 
 def moved_module(name: str) -> ModuleType:
-    """Return a module that `import recovery` used to bring along, such as `recovery.states`."""
+    """Return a moved module for an attribute access such as `recovery.states`, or raise AttributeError.
+
+    In earlier releases, `import recovery` made these modules available as attributes of the package.
+    """
     if f"recovery.{name}" not in MOVED:
         raise AttributeError(f"module 'recovery' has no attribute {name!r}")
     return import_module(f"recovery.{name}")

@@ -1,4 +1,7 @@
-"""`queue.session()` of 905cba8. Its methods are now the queue's own, which takes connections from its pool."""
+"""The deprecated `queue.session()` of the first release (905cba8).
+
+The queue now has the session's methods itself, and takes a connection from its pool for each call.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ REMEDY: Final = "Call the methods of the queue itself."
 
 
 class SessionBase:
-    """Passes every call on to the queue, until it is closed."""
+    """The base class of the deprecated sessions. It forwards attribute access to the queue until it is closed."""
 
     def __init__(self, queue: Any) -> None:
         self._queue = queue
@@ -28,10 +31,10 @@ class SessionBase:
 
 
 class Session(SessionBase):
-    """The session of a `Queue`."""
+    """The object that the deprecated `Queue.session()` returns."""
 
     def connection(self) -> sa.Connection:
-        """Return a connection for `queue.on`, the same one until the session is closed."""
+        """Return a connection to pass to `queue.on`. The same connection is returned until the session is closed."""
         connection: sa.Connection = self._connection or self.engine.connect()
         self._connection = connection
         return connection
@@ -49,14 +52,14 @@ class Session(SessionBase):
 
 
 class AsyncSession(SessionBase):
-    """The session of an `AsyncQueue`."""
+    """The object that the deprecated `AsyncQueue.session()` returns."""
 
     def __init__(self, queue: Any) -> None:
         super().__init__(queue)
         self._closing = AsyncExitStack()
 
     async def connection(self) -> Any:
-        """Return an AsyncConnection for `queue.on`, the same one until the session is closed."""
+        """Return an AsyncConnection to pass to `queue.on`. The same one is returned until the session is closed."""
         if self._connection is None:
             engine = (await self._opened()).engine
             if isinstance(engine, sa.Engine):
@@ -77,7 +80,7 @@ class AsyncSession(SessionBase):
 
 
 class HasSession:
-    """A base of `Queue`."""
+    """A mixin that adds the deprecated `session` method to `Queue` and `RemoteQueue`."""
 
     @deprecated(REMEDY)
     def session(self) -> Session:
@@ -85,7 +88,7 @@ class HasSession:
 
 
 class HasAsyncSession:
-    """A base of `AsyncQueue`."""
+    """A mixin that adds the deprecated `session` method to `AsyncQueue`."""
 
     @deprecated(REMEDY)
     def session(self) -> AsyncSession:

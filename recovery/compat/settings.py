@@ -1,4 +1,4 @@
-"""What the settings and transactions of 905cba8 offered."""
+"""Deprecated settings and transaction types of the first release (905cba8)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from recovery.compat.deprecation import deprecated, warn
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """For `run`: whether the work writes, and whether it may be repeated after a lost COMMIT."""
+    """The transaction type that is passed to the deprecated `run` method.
+
+    `write` is true if the transaction writes. `repeat` is true if it may be retried when the outcome of its COMMIT is
+    unknown.
+    """
 
     write: bool
     repeat: bool
@@ -25,7 +29,7 @@ EFFECT: Final = Kind(write=True, repeat=True, foreign=True)
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """How long a transaction may wait."""
+    """The timeouts of a transaction, as returned by the deprecated `Settings.bounds`."""
 
     busy_seconds: float
     statement_seconds: float = 30.0
@@ -33,7 +37,7 @@ class Bounds:
 
 
 class FormerSettings:
-    """A base of `Settings`."""
+    """A mixin that adds the deprecated attributes and methods to `Settings`."""
 
     __slots__ = ()
 

@@ -1,7 +1,7 @@
-"""The requests and answers of earlier clients and services.
+"""Converts HTTP requests and responses for clients and services of earlier releases.
 
-The release 2c0ea14 speaks protocol 1. Its client fails on a field that it does not know, and its service ignores one.
-So its routes are written down here, and whichever side is newer keeps to them.
+Release 2c0ea14 uses protocol 1. Its client fails on an unknown field, and its service silently ignores one. This module
+therefore lists that release's routes and fields, so that the newer side can restrict itself to them.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from recovery.model.exchange import Update
 from recovery.model.workflows.steps import Note
 
 Shape: TypeAlias = Mapping[str, "Shape | None"]
-"""The fields of an object, each with its own shape, or with None if its value is passed on whole."""
+"""Maps each field of a JSON object to the shape of its value, or to None if the value is passed on unchanged."""
 PROTOCOL_HEADER: Final = "Recovery-Protocol"
-"""Every client but that of protocol 1 sends it."""
+"""The request header that contains the client's protocol version. Clients with protocol 1 do not send it."""
 
 
 def _shape(names: str, **nested: Shape) -> Shape:
     return dict.fromkeys(names.split()) | nested
 
 
-# These describe a release: never add to them.
+# These shapes describe release 2c0ea14, so never add fields to them.
 _TASK: Final = _shape(
     "task sender message_id fingerprint queue priority state payload result reason deadline hops max_attempts attempts "
     "fence available_at owner lease_until last_error received_at ended_at reply_to retry_of retried_as parent root"
@@ -61,16 +61,16 @@ V1_ROUTES: Final[Mapping[str, tuple[str, Shape]]] = {
     "POST /claims/fail": ("claim reason retryable", _shape("state")),
     "POST /claims/release": ("claim began", _shape("state")),
 }
-"""The routes of 2c0ea14: the fields and parameters that each took, and the shape of its answer."""
+"""The routes of protocol 1 (release 2c0ea14), each with the input names it accepted and the shape of its response."""
 
 
 def is_v1_client(headers: Mapping[str, str]) -> bool:
-    """Whether a request may come from the client of 2c0ea14, which fails on a field that it does not know."""
+    """Return whether a request may come from a protocol 1 client (release 2c0ea14), which fails on unknown fields."""
     return PROTOCOL_HEADER not in headers and headers.get("User-Agent", "").startswith("Python-urllib/")
 
 
 def trim_to_shape(value: Any, shape: Shape | None) -> Any:
-    """Return an object, or a list of them, without the fields that a shape lacks."""
+    """Return a copy of a JSON object, or of a list of objects, with only the fields that are in `shape`."""
     if shape is None or value is None:
         return value
     if isinstance(value, list):
@@ -79,15 +79,18 @@ def trim_to_shape(value: Any, shape: Shape | None) -> Any:
 
 
 def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str | None:
-    """Return the route or the field of a request that the service of 2c0ea14 does not have, if there is one."""
-    for route, (taken, _) in V1_ROUTES.items():
+    """Return the route or the first field of a request that a protocol 1 service does not support, or None."""
+    for route, (accepted, _) in V1_ROUTES.items():
         if re.fullmatch(re.sub(r"{\w+}", "[^/]+", route), f"{method} {path}"):
-            return next((name for name in names if name not in taken.split()), None)
+            return next((name for name in names if name not in accepted.split()), None)
     return f"{method} /v1{path}"
 
 
 def without_traces(body: Any) -> Any:
-    """Return a request for the service of 2c0ea14. The library adds traces by itself, so they must not fail a call."""
+    """Return a request body without its `traceparent` fields, for a protocol 1 service (release 2c0ea14).
+
+    The library adds these fields automatically, so they must not make a call fail.
+    """
     if isinstance(body, list):
         return list(map(without_traces, body))
     if not isinstance(body, dict):
@@ -98,7 +101,10 @@ def without_traces(body: Any) -> Any:
 
 
 def without_carried(body: Any) -> Any:
-    """Return a request for a service of 0.4.0 or older. The App adds carried values, so they must not fail a call."""
+    """Return a request body without its `carried` fields, for a service of release 0.4.0 or older.
+
+    The App adds these fields automatically, so they must not make a call fail.
+    """
     if isinstance(body, list):
         return list(map(without_carried, body))
     if not isinstance(body, dict):
@@ -108,7 +114,10 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Return an update for the service of 97fd088. A difference that it does not know becomes the nearest one."""
+    """Adapt a task update for a service of release 0.2.0 (97fd088), which does not record cleanup steps.
+
+    Step notes of a kind that this release does not support are replaced with the closest supported kind, or dropped.
+    """
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
     notes = update.notes and [
         replace(note, kind=nearest.get(note.kind, note.kind))
@@ -119,14 +128,16 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Return an update for the service of 688dd75, which stores only the content of a step."""
-    failed_step = None if update.is_wrapped else update.failed_step  # It would delete the steps after that one.
+    """Adapt a task update for a service of release 688dd75, which supports neither step arguments nor step notes."""
+    # If the handler wrapped the failure in its own error, omit the failed step: the service would delete the steps
+    # after it.
+    failed_step = None if update.is_wrapped else update.failed_step
     step = update.step and replace(update.step, arguments=None)
     return replace(update, notes=None, step=step, failed_step=failed_step)
 
 
 def former_answer(headers: Mapping[str, str], method: str, path: str) -> Callable[[bytes], Any] | None:
-    """Return what turns the JSON of today's answer into the value that a client knows, or None if it knows today's."""
+    """Return a function that converts a JSON response for a protocol 1 client, or None if no conversion is needed."""
     if not is_v1_client(headers) or (route := V1_ROUTES.get(f"{method} {path}")) is None:
         return None
     _, shape = route

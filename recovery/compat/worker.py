@@ -1,4 +1,7 @@
-"""What `Worker` and `Loop` offered up to 688dd75 because their own parts called it."""
+"""Methods and attributes that `Worker` and `Loop` exposed up to release 688dd75, kept for backward compatibility.
+
+They were public only because the worker's own components called them.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +11,8 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 
-class _InState(Generic[T]):
-    """An attribute of a worker that its state has now."""
+class _StateAttribute(Generic[T]):
+    """A descriptor that forwards a worker's attribute to the attribute of the same name on its `execution_state`."""
 
     def __set_name__(self, _: type, name: str) -> None:
         self._name = name
@@ -23,7 +26,7 @@ class _InState(Generic[T]):
 
 
 class FormerLoopMethods:
-    """A base of `Loop`."""
+    """A mixin that adds the method names of earlier releases to `Loop`."""
 
     def missed(self: Any, error: Exception) -> None:
         self.connection_lost(error)
@@ -32,18 +35,21 @@ class FormerLoopMethods:
         self.connection_restored()
 
     def note(self) -> None:
-        """A loop has no heartbeat."""
+        """Do nothing. In a worker this method sends a heartbeat, but a plain loop has none."""
 
 
 class FormerWorkerMethods:
-    """A base of `Worker`. The worker calls none of these, but for a subclass's `may_claim` and `has_open`."""
+    """A mixin that adds the methods and attributes of earlier releases to `Worker`.
+
+    The worker itself does not call these methods, except for `may_claim` and `has_open` if a subclass overrides them.
+    """
 
     execution_state: Any
-    owner = _InState[str]()
-    stopping = _InState[bool]()
-    stopping_since = _InState[float]()
-    is_retiring = _InState[bool]()
-    gap_ended_at = _InState[float]()
+    owner = _StateAttribute[str]()
+    stopping = _StateAttribute[bool]()
+    stopping_since = _StateAttribute[float]()
+    is_retiring = _StateAttribute[bool]()
+    gap_ended_at = _StateAttribute[float]()
 
     def _take_overrides(self) -> None:
         for name in ("may_claim", "has_open"):

@@ -1,1 +1,1 @@
-"""The service for programs on other machines."""
+"""The HTTP service: an API for programs on other machines, and a web interface for people."""

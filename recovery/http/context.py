@@ -1,4 +1,4 @@
-"""What a route's function knows beside its fields: the service, the request, and the rights of the token."""
+"""The request context that is passed to every route function: the service, the request, and the token's rights."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from recovery.queue.waking import AsyncAlarm, Wake, Watching
 
 R = TypeVar("R")
 POLL_SECONDS: Final = (0.3, 0.9)
-"""The shortest and the longest pause between two polls for a client that waits, unless it is woken."""
+"""The minimum and maximum interval between database polls during a long poll. A wake-up ends the interval early."""
 
 
 class Context:
-    """A request with a valid token. `queue` has the token's principal."""
+    """An authenticated request. Its `queue` attribute acts on behalf of the token's principal."""
 
     def __init__(self, service: Service, request: Request, access: Access) -> None:
         self.service = service
@@ -33,20 +33,24 @@ class Context:
         poll: Callable[[], Awaitable[R | None]],
         watch: Callable[[Wake], Watching],
         wait_seconds: float,
-        turns: asyncio.Semaphore,
+        poll_slots: asyncio.Semaphore,
     ) -> R | None:
-        """Call `poll` until it returns something, or return None after `wait_seconds` or when the server ends.
+        """Call `poll` until it returns a value other than None, and return that value.
 
-        A client that waits holds no thread and no connection, and its token is checked again before each poll.
+        Return None after `wait_seconds`, or when the server shuts down. Between polls, the request holds no thread and
+        no database connection. The token is checked again before each repeated poll, and `poll_slots` limits how many
+        of these polls run at the same time.
         """
         until = time.monotonic() + wait_seconds
-        answer = await poll()
-        if answer is None and time.monotonic() < until:
+        result = await poll()
+        if result is None and time.monotonic() < until:
             alarm = AsyncAlarm()
             with watch(alarm.wake):
-                while answer is None and (left := until - time.monotonic()) > 0 and not self.service.is_ending():
-                    await alarm.sleep(min(random.uniform(*POLL_SECONDS), left))
-                    async with turns:
+                while (
+                    result is None and (seconds_left := until - time.monotonic()) > 0 and not self.service.is_ending()
+                ):
+                    await alarm.sleep(min(random.uniform(*POLL_SECONDS), seconds_left))
+                    async with poll_slots:
                         await self.service.authenticate(self.request)
-                        answer = await poll()
-        return answer
+                        result = await poll()
+        return result

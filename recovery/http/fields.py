@@ -1,6 +1,7 @@
-"""The inputs of a route. Each says how it is described in OpenAPI, how it is checked, and which right it needs.
+"""Declarations of route inputs. Each one defines the input's OpenAPI schema, its validation and its access check.
 
-pydantic is not used: a field is checked by the same function as in Python, and so gets the same error and limit.
+These are used instead of pydantic, so that a field is validated by the same function as in the Python API, with the
+same errors and limits.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from recovery.http.requests import check_names
 from recovery.http.schemas import BOOLEAN, KEY, STRING, Schema, described, list_of
 
 Read: TypeAlias = Callable[[Any, str, Context], Any]
-"""Takes a value and its name, and returns what the route gets. Raises Problem or InvalidEnvelope."""
+"""A validator that takes a value, its name and the context, and returns the argument for the route function.
+
+It raises Problem or InvalidEnvelope if the value is refused.
+"""
 Fields: TypeAlias = Mapping[str, "Field"]
 ABSENT: Final = object()
 TYPE_WORDS: Final = {str: "a string", bool: "true or false", list: "a list"}
@@ -23,35 +27,38 @@ TYPE_WORDS: Final = {str: "a string", bool: "true or false", list: "a list"}
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Field:
-    """A member of a JSON object. Without `read`, its value is passed on as it is, and the queue checks it."""
+    """A field of a JSON object in a request body.
+
+    If `read` is None, the value is passed to the route unchanged, and the queue validates it.
+    """
 
     schema: Schema
     read: Read | None = None
     is_required: bool = False
     if_missing: Any = None
-    """A required field that is left out is read as this value, so that its own check says what is wrong."""
+    """The value that is validated when a required field is missing, so that the field's validator reports the error."""
 
     def described(self, description: str) -> Field:
-        """Return this field with a description."""
+        """Return a copy of this field with a description in its schema."""
         return replace(self, schema=described(self.schema, description))
 
     def required(self) -> Field:
-        """Return this field as a required one."""
+        """Return a copy of this field that is marked as required."""
         return replace(self, is_required=True)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class WholeBody:
-    """A body that is not an object with fields. The route gets its JSON value, and checks it."""
+    """A route argument that receives the entire request body as parsed JSON. The route must validate it."""
 
     schema: Schema
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Parameter:
-    """An argument that comes from the path or the query, from one parameter or from several.
+    """A route argument that is built from one or more path or query parameters.
 
-    `read` may be a coroutine function, and returns ABSENT to leave the argument at its default.
+    `read` may be a coroutine function. It returns ABSENT to leave the argument at its default.
     """
 
     descriptions: tuple[dict[str, Any], ...]
@@ -59,7 +66,10 @@ class Parameter:
 
 
 def read_fields(fields: Fields, members: Mapping[str, Any], context: Context) -> dict[str, Any]:
-    """Return the checked values of an object, in the order of `fields`, without the optional ones that it lacks."""
+    """Validate the members of a JSON object in the order of `fields`, and return their values by name.
+
+    Optional fields that are missing are left out of the result.
+    """
     values = {}
     for name, field in fields.items():
         if field.is_required or name in members:
@@ -69,31 +79,34 @@ def read_fields(fields: Fields, members: Mapping[str, Any], context: Context) ->
 
 
 def read_strictly(fields: Fields, members: Mapping[str, Any], context: Context) -> dict[str, Any]:
-    """Do the same, but refuse an unknown member."""
+    """Validate a JSON object as `read_fields` does, but raise Problem if it has an unknown member."""
     check_names(members, fields)
     return read_fields(fields, members, context)
 
 
 def fields_schema(fields: Fields) -> Schema:
-    """Describe an object with these fields."""
+    """Return the JSON schema of an object with these fields."""
     required = [name for name, field in fields.items() if field.is_required]
     return {"type": "object", "required": required, "properties": {name: fields[name].schema for name in fields}}
 
 
 def checked_type(value: object, name: str, kind: type) -> Any:
-    """Return a text, a truth value or a list. Raises Problem for a value of another type."""
+    """Return `value` if it is an instance of `kind`, which is str, bool or list. Otherwise raise Problem."""
     if not isinstance(value, kind):
         raise Problem(422, f"{name} must be {TYPE_WORDS[kind]}.", name)
     return value
 
 
 def checked_by(schema: Schema, check: Callable[[Any, str], Any]) -> Field:
-    """Return a field that needs no right, with a check such as those of `model.validation`."""
+    """Return a field that is validated by `check(value, name)`, such as a function from `model.validation`.
+
+    The check does not receive the request context, so it cannot test the token's rights.
+    """
     return Field(schema, lambda value, name, _: check(value, name))
 
 
 def list_field(item: Field) -> Field:
-    """Return the field for a list of such items."""
+    """Return a field for a list in which each element is validated by the field `item`."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)
@@ -103,7 +116,7 @@ def list_field(item: Field) -> Field:
 
 
 def objects_field(schema: Schema, read_object: Callable[[dict[str, Any], Context], Any], count_max: int) -> Field:
-    """Return the field for a list of up to `count_max` objects."""
+    """Return a field for a list of up to `count_max` JSON objects, each of which is parsed by `read_object`."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)
@@ -120,13 +133,13 @@ FLAG: Final = Field(BOOLEAN, lambda value, name, _: checked_type(value, name, bo
 
 
 def parameter_description(name: str, text: str = "", schema: Schema = KEY, place: str = "query") -> dict[str, Any]:
-    """Describe a parameter of the query, or a part of the path."""
+    """Return the OpenAPI description of a query or path parameter."""
     description = {"name": name, "in": place, "schema": schema} | ({"description": text} if text else {})
     return description | ({"required": True} if place == "path" else {})
 
 
 def in_path(name: str, description: str, read: Read) -> Parameter:
-    """Return the argument for a part of the path."""
+    """Declare a route argument that is read from a path parameter."""
     return Parameter(
         (parameter_description(name, description, place="path"),),
         lambda context: read(context.request.path_params[name], name, context),
@@ -134,7 +147,7 @@ def in_path(name: str, description: str, read: Read) -> Parameter:
 
 
 def in_query(name: str, description: str, schema: Schema = KEY, read: Read | None = None) -> Parameter:
-    """Return the argument for an optional parameter of the query."""
+    """Declare a route argument that is read from an optional query parameter."""
 
     def read_query(context: Context) -> Any:
         text = context.request.query_params.get(name)
@@ -146,7 +159,7 @@ def in_query(name: str, description: str, schema: Schema = KEY, read: Read | Non
 
 
 def flag_in_query(name: str, description: str) -> Parameter:
-    """Return the argument for a parameter that is `true` or `false`."""
+    """Declare a boolean route argument that is read from a query parameter, which must be `true` or `false`."""
 
     def read(text: str, name: str, _: Context) -> bool:
         if text not in ("true", "false"):

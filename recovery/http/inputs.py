@@ -1,4 +1,4 @@
-"""The inputs that routes of several subjects take, with the rights that they need."""
+"""Route inputs that several route modules share, including their access checks."""
 
 from __future__ import annotations
 
@@ -21,11 +21,14 @@ OPTIONS: Final[dict[str, Schema]] = {
     **{name: described(option.rule.schema, option.description) for name, option in options.OPTIONS.items()},
     "reply_to": {"type": ["string", "null"], "description": "null: create no reply. Fetch the task to get its result."},
 }
-"""The options of a message."""
+"""The JSON schema of each message option."""
 
 
 def task_in_path(check_right: Callable[[Task, Access], None] | None = None) -> Parameter:
-    """Return the argument for a task that the token may see, and for which it passes `check_right`."""
+    """Declare a route argument that loads the task named in the path.
+
+    The task must be visible to the token. `check_right` is an optional further access check, which raises Problem.
+    """
 
     async def read(identity: str, _: str, context: Context) -> Task:
         task = await context.service.find_visible(identity, context.access)
@@ -37,7 +40,7 @@ def task_in_path(check_right: Callable[[Task, Access], None] | None = None) -> P
 
 
 def read_worked_queues(value: object, context: Context) -> tuple[str, ...]:
-    """Return the names of queues on which the token may work."""
+    """Validate and return a list of queue names. Raises Problem unless the token may work on all of them."""
     queues = checked_names(value, "queues")
     check_may_work(queues, context.access)
     return queues
@@ -63,11 +66,11 @@ WAIT: Final = in_query(
 )
 WORKER: Final = Field(KEY, _read_worker)
 OWN_CLAIM: Final = Field(ref("UsedClaim"), lambda value, name, context: claim_of(value, context.access, name))
-"""A claim of one of the principal's workers."""
+"""The field for a claim, which must belong to a worker of the token's principal."""
 FOLLOWING: Final = Field(ref("Following"), lambda value, _, context: message_of(value, context.access))
-"""A message that follows from a task, to a queue that the token names."""
+"""The field for a follow-up message of a task. The token must be allowed to send to the message's queue."""
 
-# The options of finish, fail and release, which an exchange has too.
+# Options that the finish, fail and release routes share with the updates of an exchange.
 THEN: Final = list_field(FOLLOWING).described("Follow-up messages, stored in the same transaction as the result.")
 RETRYABLE: Final = FLAG.described("false: the failure is permanent, so make no further attempt.")
 BEGAN: Final = FLAG.described("false: the worker never started the task.")

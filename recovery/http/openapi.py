@@ -1,4 +1,4 @@
-"""The description of the service (OpenAPI 3.1), made from its routes. `docs/reference/http.md` is made from it."""
+"""Builds the OpenAPI 3.1 document from the declared routes. `docs/reference/http.md` is generated from it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ PROBLEM: Final = object_of(
 
 
 def document(attempts_max: int = ATTEMPTS_MAX) -> dict[str, Any]:
-    """Return the whole description, for a service with this setting."""
+    """Return the OpenAPI document. `attempts_max` is the service's upper limit for a message's `max_attempts`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
         paths.setdefault(f"/v1{route.path}", {})[route.method.lower()] = _operation(route)

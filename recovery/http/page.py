@@ -1,4 +1,4 @@
-"""The page for people: its routes, and signing in. `recovery.http.views` has what it shows."""
+"""The routes of the web interface, and its sign-in. The views are in `recovery.http.views`."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from recovery.http.problems import Problem, problem_of
 from recovery.http.service import Service
 from recovery.http.views import bulk, lists, sending, task
 from recovery.http.views.chart import Charts
-from recovery.http.views.forms import COOKIE, checked_form, from_elsewhere, read_form
-from recovery.http.views.site import HEADERS, STATIC, Site, place_of, redirect
+from recovery.http.views.forms import COOKIE, checked_form, is_cross_origin, read_form
+from recovery.http.views.site import HEADERS, STATIC, Site, path_and_query, redirect
 from recovery.model.messages import Access
 
 Show: TypeAlias = Callable[[Site, Request, Access], Awaitable[Response]]
 SIGNED_IN_SECONDS: Final = 43_200.0
 LINK_SECONDS: Final = 600.0
-OWN_PLACE: Final = re.compile(r"/(tasks|questions|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII)
-"""Where signing in may lead: to a page of this service, and never to another site."""
-PLACE_CHARACTERS_MAX: Final = 2_000
+SAFE_REDIRECT_PATH: Final = re.compile(r"/(tasks|questions|send|all/\w+|tasks/[\w%.~-]+)?(\?[\w%.~+=&-]*)?", re.ASCII)
+"""Matches the paths that a sign-in may redirect to. These are pages of this service, never another site."""
+PATH_CHARACTERS_MAX: Final = 2_000
 
 
 class Page:
-    """The pages, for whoever has signed in with a token or with the link that `recovery up` prints."""
+    """The web interface. Users sign in with a token, or with the link that `recovery up` prints."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -41,41 +41,42 @@ class Page:
         self._site = Site(service)
 
     def link(self, name: str) -> str:
-        """Return a path that signs somebody in as an operator, once and within 10 minutes."""
+        """Return the path of a single-use link that signs `name` in as an operator. It expires after 10 minutes."""
         code = secrets.token_urlsafe(32)
         self._links[code] = time.monotonic() + LINK_SECONDS, name
         return f"/login/{code}"
 
     def routes(self) -> list[Route | Mount]:
-        """Return the routes of all pages."""
+        """Return the Starlette routes of the web interface."""
         return [
-            Route("/", self._for_people(partial(lists.overview, Charts(self._site)))),
-            Route("/questions", self._for_people(lists.list_questions)),
-            Route("/tasks", self._for_people(lists.list_tasks)),
-            Route("/tasks/{task:path}", self._for_people(task.show)),
-            Route("/tasks/{task:path}", self._for_people(task.act), methods=["POST"]),
-            Route("/all/{action}", self._for_people(bulk.confirm)),
-            Route("/all/{action}", self._for_people(bulk.act), methods=["POST"]),
-            Route("/send", self._for_people(sending.show)),
-            Route("/send", self._for_people(sending.send), methods=["POST"]),
-            Route("/queues", self._for_people(lists.change_queue), methods=["POST"]),
+            Route("/", self._require_sign_in(partial(lists.overview, Charts(self._site)))),
+            Route("/questions", self._require_sign_in(lists.list_questions)),
+            Route("/tasks", self._require_sign_in(lists.list_tasks)),
+            Route("/tasks/{task:path}", self._require_sign_in(task.show)),
+            Route("/tasks/{task:path}", self._require_sign_in(task.act), methods=["POST"]),
+            Route("/all/{action}", self._require_sign_in(bulk.confirm)),
+            Route("/all/{action}", self._require_sign_in(bulk.act), methods=["POST"]),
+            Route("/send", self._require_sign_in(sending.show)),
+            Route("/send", self._require_sign_in(sending.send), methods=["POST"]),
+            Route("/queues", self._require_sign_in(lists.change_queue), methods=["POST"]),
             Route("/login", self.login, methods=["GET", "POST"]),
             Route("/login/{code}", self.login_once, methods=["GET"]),
             Route("/logout", self.logout, methods=["POST"]),
             Mount("/static", StaticFiles(directory=STATIC)),
         ]
 
-    def _for_people(self, show: Show) -> Callable[[Request], Awaitable[Response]]:
-        """Show a page to who has signed in, and errors as a page."""
+    def _require_sign_in(self, show: Show) -> Callable[[Request], Awaitable[Response]]:
+        """Wrap a view so that it requires a signed-in user, and so that its errors are rendered as an error page."""
 
         async def answer(request: Request) -> Response:
             access = None
             try:
                 access = await self._service.access_of(request.cookies.get(COOKIE, ""))
-                if access is None and "hx-request" in request.headers:  # Load all of it, not a part of this page.
-                    return Response(headers=HEADERS | {"HX-Redirect": login_path(place_of(request))})
+                # Make htmx load the sign-in page in full, instead of swapping it into the current page.
+                if access is None and "hx-request" in request.headers:
+                    return Response(headers=HEADERS | {"HX-Redirect": login_path(path_and_query(request))})
                 if access is None:
-                    return redirect(login_path(place_of(request)))
+                    return redirect(login_path(path_and_query(request)))
                 return await show(self._site, request, access)
             except (RecoveryError, Problem) as error:
                 return await self._error(request, error, access)
@@ -87,27 +88,27 @@ class Page:
         return await self._site.render("error", request, access, problem.status, problem=problem)
 
     async def login(self, request: Request) -> Response:
-        """Ask for a token, keep it in a cookie, and go on to the page that was wanted."""
+        """Show the sign-in form or, on POST, store its token in a cookie and redirect to the requested page."""
         if request.method == "GET":
             return await self._site.render(
-                "login", request, None, is_wrong=False, wanted=own_place(request.query_params.get("next"))
+                "login", request, None, is_wrong=False, wanted=safe_redirect_path(request.query_params.get("next"))
             )
         try:
             fields = await read_form(request)
             token = fields.get("token", "").strip()
-            wanted = own_place(fields.get("next"))
-            is_known = not from_elsewhere(request) and await self._service.access_of(token) is not None
+            next_path = safe_redirect_path(fields.get("next"))
+            is_valid = not is_cross_origin(request) and await self._service.access_of(token) is not None
         except (RecoveryError, Problem) as error:
             return await self._error(request, error)
         return (
-            signed_in(request, token, wanted)
-            if is_known
-            else await self._site.render("login", request, None, 403, is_wrong=True, wanted=wanted)
+            sign_in_response(request, token, next_path)
+            if is_valid
+            else await self._site.render("login", request, None, 403, is_wrong=True, wanted=next_path)
         )
 
     async def login_once(self, request: Request) -> Response:
-        """Sign in who has the link that `recovery up` has printed."""
-        if request.method != "GET":  # Something that only looks at links must not use it up.
+        """Sign a user in as an operator through the single-use link that `recovery up` printed."""
+        if request.method != "GET":  # A HEAD request from a link scanner must not use up the link.
             return Response(headers=HEADERS)
         valid_until, name = self._links.pop(request.path_params["code"], (0.0, ""))
         if time.monotonic() > valid_until:
@@ -116,10 +117,10 @@ class Page:
         token = await self._service.call(create, name, operates=True, answers=True, expires_in=SIGNED_IN_SECONDS)
         if access := await self._service.access_of(token):
             self._site.linked.add(access.token_id)
-        return signed_in(request, token)
+        return sign_in_response(request, token)
 
     async def logout(self, request: Request) -> Response:
-        """Forget the token in this browser."""
+        """Sign the user out by deleting the cookie that holds the token."""
         try:
             fields = await checked_form(request)
         except Problem as error:
@@ -129,23 +130,24 @@ class Page:
         return response
 
 
-def own_place(place: str | None) -> str:
-    """Return a path with its query if it is one of our pages, else that of the overview."""
-    return place if place and len(place) <= PLACE_CHARACTERS_MAX and OWN_PLACE.fullmatch(place) else "/"
+def safe_redirect_path(path: str | None) -> str:
+    """Return `path` if it is the path and query of one of this service's pages. Otherwise return `/`."""
+    return path if path and len(path) <= PATH_CHARACTERS_MAX and SAFE_REDIRECT_PATH.fullmatch(path) else "/"
 
 
-def login_path(wanted: str | None) -> str:
-    """Return where to sign in on the way to a page."""
-    place = own_place(wanted)
-    return "/login" if place == "/" else f"/login?{urlencode({'next': place})}"
+def login_path(next_path: str | None) -> str:
+    """Return the path of a sign-in page that afterwards redirects to `next_path`."""
+    path = safe_redirect_path(next_path)
+    return "/login" if path == "/" else f"/login?{urlencode({'next': path})}"
 
 
-def signed_in(request: Request, token: str, wanted: str = "/") -> Response:
-    """Keep a token in the browser, where no script can read it.
+def sign_in_response(request: Request, token: str, next_path: str = "/") -> Response:
+    """Return a redirect to `next_path` that stores the token in an HttpOnly cookie.
 
-    The browser sends it along with a link from another site, but not with a form. So no GET may change anything.
+    The cookie is SameSite=Lax: the browser sends it when the user follows a link from another site, but not when
+    another site posts a form. GET requests must therefore never change anything.
     """
-    response = redirect(wanted)
+    response = redirect(next_path)
     is_secure = request.url.scheme == "https"
     response.set_cookie(COOKIE, token, max_age=int(SIGNED_IN_SECONDS), httponly=True, samesite="lax", secure=is_secure)
     return response

@@ -1,4 +1,4 @@
-"""Errors as `application/problem+json`: what is wrong, which field and limit, and what to do."""
+"""Error responses in the `application/problem+json` format, with the cause, the field, the limit and the remedy."""
 
 from __future__ import annotations
 
@@ -43,15 +43,15 @@ UNKNOWN: Final = "The outcome is unknown. Repeat the same request."
 
 
 class Answer(JSONResponse):
-    """JSON that ends a line, as people read it in a terminal."""
+    """A JSON response whose body ends with a newline, so that it prints cleanly in a terminal."""
 
     def render(self, content: Any) -> bytes:
-        """Return the body, in ASCII: a text can have what UTF-8 cannot express."""
+        """Serialize the body as ASCII-only JSON, because a string can contain surrogates that UTF-8 cannot encode."""
         return json.dumps(content, separators=(",", ":")).encode() + b"\n"
 
 
 class Problem(Exception):
-    """A request that is refused."""
+    """An exception that refuses a request with an HTTP status and an explanation."""
 
     def __init__(self, status: int, detail: str, field: str | None = None, limit: object = None, **more: Any) -> None:
         super().__init__(detail)
@@ -62,7 +62,7 @@ class Problem(Exception):
         self._more = more
 
     def response(self) -> Answer:
-        """Return the answer."""
+        """Return the `application/problem+json` response for this error."""
         members: dict[str, Any] = {
             "status": self.status,
             "detail": self.detail,
@@ -82,10 +82,10 @@ class Problem(Exception):
 
 
 def problem_of(error: RecoveryError | Problem) -> Problem:
-    """Return the problem for an error of the library."""
+    """Convert a library error to a Problem with the matching HTTP status. A Problem is returned unchanged."""
     if isinstance(error, Problem):
         return error
-    if isinstance(error, RateLimited):  # Clients of every release know Busy.
+    if isinstance(error, RateLimited):  # Reported as Busy, which clients of every release understand.
         return Problem(429, str(error), "rate", error.rate, error="Busy", retry_after=error.retry_after_seconds)
     status = next((status for kind, status in STATUS if isinstance(error, kind)), 500)
     name = type(error).__name__
@@ -93,7 +93,7 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
         return Problem(404, NOT_FOUND)
     if isinstance(error, CommitUnknown):
         return Problem(503, UNKNOWN, error=name)
-    if isinstance(error, Fenced):  # Its text says what has become of the task, and a claim can be guessed.
+    if isinstance(error, Fenced):  # Hide the original message: it reveals the task's state, and a claim can be guessed.
         return Problem(409, "This claim is no longer valid. Stop working on the task.", "claim", error=name)
     field = getattr(error, "field", None)
     limit = getattr(error, "limit", None)
@@ -103,17 +103,17 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
     return Problem(status, sentence, field or None, limit, error=name, identity=identity)
 
 
-def answering_errors(work: Callable[[Request], Awaitable[Response]]) -> Callable[[Request], Awaitable[Response]]:
-    """Return a route's function that answers every error as a problem."""
+def answering_errors(endpoint: Callable[[Request], Awaitable[Response]]) -> Callable[[Request], Awaitable[Response]]:
+    """Wrap an endpoint so that a Problem or a library error becomes an `application/problem+json` response."""
 
     async def answer(request: Request) -> Response:
         try:
-            return await work(request)
+            return await endpoint(request)
         except (Problem, RecoveryError) as error:
             return problem_of(error).response()
         except ClientDisconnect:
             return Response(status_code=400)
-        except asyncio.CancelledError:  # The server ends.
+        except asyncio.CancelledError:  # The server is shutting down.
             return Problem(503, UNKNOWN, error="CommitUnknown").response()
 
     return answer

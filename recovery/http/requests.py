@@ -1,4 +1,4 @@
-"""Read a request: its body, and the messages and claims in it."""
+"""Functions that read a request body, and parse the messages and claims in it."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from recovery.model.validation import is_text_key
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 BODY_SECONDS: Final = 30.0
 FOLLOWING_FIELDS: Final = frozenset(field.name for field in fields(Message)) - {"to", "message_id"}
-"""Those of a message that follows from a task."""
+"""The fields, besides `to`, that a follow-up message of a task may have."""
 SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops"}
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
-    """Return the body. Too much is refused before it is read."""
+    """Return the request body. Raises Problem as soon as it is known to exceed `bytes_max`, or if it is too slow."""
     data = bytearray()
     await stream_body(request, bytes_max, data.extend)
     return bytes(data)
 
 
-async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], object]) -> None:
-    """Call `take` with each part of the body. Raises Problem if it is too large or too slow."""
+async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[bytes], object]) -> None:
+    """Call `on_chunk` with each chunk of the request body. Raises Problem if the body is too large or too slow."""
     length = request.headers.get("content-length", "0")
     size_bytes = 0
     if length.isdigit() and int(length) <= bytes_max:
@@ -40,7 +40,7 @@ async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], 
                     size_bytes += len(chunk)
                     if size_bytes > bytes_max:
                         break
-                    take(chunk)
+                    on_chunk(chunk)
                 else:
                     return
         except TimeoutError as error:
@@ -49,12 +49,12 @@ async def stream_body(request: Request, bytes_max: int, take: Callable[[bytes], 
 
 
 def too_large(bytes_max: int) -> Problem:
-    """Return the problem for a body of more bytes than this."""
+    """Return the 413 error for a request body that exceeds `bytes_max`."""
     return Problem(413, f"The request body must not exceed {bytes_max} bytes.", limit=bytes_max)
 
 
 def parse_json(data: bytes) -> Any:
-    """Return the value of a body. Raises Problem."""
+    """Parse a request body as JSON. Raises Problem if it is invalid."""
     try:
         return parsed_json(data, "The body")
     except InvalidEnvelope as error:
@@ -62,7 +62,7 @@ def parse_json(data: bytes) -> Any:
 
 
 def parse_object(data: bytes) -> dict[str, Any]:
-    """Return a body that is a JSON object, or empty. Raises Problem."""
+    """Parse a request body that must be a JSON object, or raise Problem. An empty body counts as an empty object."""
     body = parse_json(data) if data else {}
     if not isinstance(body, dict):
         raise Problem(422, "The body must be a JSON object.")
@@ -78,7 +78,11 @@ def check_names(names: Iterable[str], allowed: Container[str], kind: str = "fiel
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
-    """Return a message without its queue. Raises Problem for a queue that the token does not name."""
+    """Validate a message's field names and destination, and return its fields without `to`.
+
+    Raises Problem for an unknown field, for a queue that the token may not send to, and for a `reply_to` that names
+    another principal.
+    """
     if not isinstance(item, dict):
         raise Problem(422, "A message must be a JSON object.")
     if "to" not in item:
@@ -93,7 +97,7 @@ def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[s
 
 
 def envelope_of(item: Any, access: Access) -> Envelope:
-    """Return a message as the queue takes it."""
+    """Convert a JSON message to an Envelope whose sender is the token's principal."""
     rest = checked_target(item, access, SENT_FIELDS)
     rest.setdefault("message_id", generated_id())
     if rest.pop("has_generated_id", False) is True and isinstance(rest["message_id"], str):
@@ -102,13 +106,16 @@ def envelope_of(item: Any, access: Access) -> Envelope:
 
 
 def message_of(item: Any, access: Access) -> Message:
-    """Return a message that follows from a task."""
+    """Convert the JSON of a task's follow-up message to a Message."""
     rest = checked_target(item, access, FOLLOWING_FIELDS)
     return Message(item["to"], **{"payload": None, **rest})
 
 
 def claim_of(body: Any, access: Access, field: str = "claim") -> Claim:
-    """Return the claim of a request. That of another principal looks as if it did not exist."""
+    """Convert the JSON of a claim to a Claim.
+
+    A claim that belongs to another principal gets a 404 error, as if its task did not exist.
+    """
     refusal = Problem(422, f"Send the object returned by claim as `{field}`.", field)
     if not isinstance(body, dict) or not {"task_id", "owner", "fence"} <= body.keys():
         raise refusal
@@ -120,7 +127,7 @@ def claim_of(body: Any, access: Access, field: str = "claim") -> Claim:
 
 
 def number_of(text: str, name: str) -> float:
-    """Return a number of the query."""
+    """Parse a query or form parameter as a number. Raises Problem if it is not one."""
     try:
         return float(text)
     except ValueError as error:
@@ -128,5 +135,8 @@ def number_of(text: str, name: str) -> float:
 
 
 def owner_prefix(access: Access) -> str:
-    """Return how the names of a principal's workers begin. Workers with the database's URL have other names."""
+    """Return the prefix that the service adds to the names of a principal's workers.
+
+    Workers that connect directly to the database do not have this prefix.
+    """
     return f"http:{access.name}/"

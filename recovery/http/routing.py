@@ -1,15 +1,15 @@
-"""How a route of the API is declared: as a function whose annotated arguments are its inputs.
+"""Route declarations. An API route is a function whose annotated arguments declare its inputs.
 
     @routes.add("POST", "/tasks/{task}/cancel", {200: ("Whether it was open.", CANCELLED)})
     def cancel(context: Context, task: VisibleTask, why: Annotated[str | None, TEXT] = None) -> Response:
         '''Cancel a task.'''
 
 A `Parameter` comes from the path or the query, and a `Field` from the body; a field without a default is required.
-They are checked in the order of the arguments, parameters first. The same declarations give the OpenAPI document,
-and the names that the route accepts. The docstring is the route's summary there.
+Inputs are validated in the order of the arguments, parameters first. The declarations also determine which names the
+route accepts, and generate the OpenAPI document, in which the function's docstring is the route's summary.
 
-A plain function runs in a thread, and so do the checks of its fields. A coroutine function runs on the event loop,
-and reaches the database through `service.call`.
+A plain function runs in a thread, and its fields are validated in that thread too. A coroutine function runs on the
+event loop, and must use `service.call` to access the database.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from recovery.http.schemas import Schema, ref
 
 Function = TypeVar("Function", bound=Callable[..., Response | Awaitable[Response]])
 Answers: TypeAlias = Mapping[int, tuple[str, Schema | None]]
-"""For each status of a success, what it means and the schema of its body."""
+"""Maps each success status of a route to its description and the schema of its response body."""
 
 
 class Route:
-    """A route below `/v1`.
+    """An API route under `/v1`, which validates a request's inputs and calls the route function.
 
-    Unknown names are refused if the client announces its protocol, and unknown fields always if the route `is_strict`.
-    `parse` turns the bytes of the body into the object that has the fields.
+    If the client sends the protocol header, unknown query parameters and body fields are refused. With `is_strict`,
+    unknown body fields are refused for all clients. `parse` converts the raw body to a dict of fields.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Route:
         return next((body.schema for body in self._whole_body.values()), None)
 
     async def answer(self, context: Context) -> Response:
-        """Check the inputs of a request, and call the function with them."""
+        """Validate the inputs of a request, call the route function with them, and return its response."""
         request = context.request
         arguments = {}
         members = {}
@@ -97,14 +97,14 @@ class Route:
 
 
 class Routes:
-    """The routes of one subject, and the schemas that it gives a name."""
+    """A registry for the routes of one module, and for the named schemas that the module defines."""
 
     def __init__(self) -> None:
         self.routes: list[Route] = []
         self.schemas: dict[str, Schema] = {}
 
     def add(self, method: str, path: str, answers: Answers, **options: Any) -> Callable[[Function], Function]:
-        """Return the decorator that declares a route. `options` are those of `Route`."""
+        """Return a decorator that registers a function as a route. `options` are passed to `Route`."""
 
         def declare(function: Function) -> Function:
             self.routes.append(Route(method, path, answers, function, **options))
@@ -113,13 +113,16 @@ class Routes:
         return declare
 
     def named(self, name: str, schema: Schema) -> Schema:
-        """Put a schema among the document's components, and return the reference to it."""
+        """Register a schema under a name in the OpenAPI document's components, and return a `$ref` to it."""
         self.schemas[name] = schema
         return ref(name)
 
 
 def declared_inputs(function: Callable[..., Any]) -> dict[str, Any]:
-    """Return the declaration of each argument after the context. Raises TypeError if one has none."""
+    """Return the Parameter, Field or WholeBody that annotates each argument of a route function, by name.
+
+    The first argument is the context, and is skipped. Raises TypeError if another argument has no such annotation.
+    """
     hints = get_type_hints(function, include_extras=True)
     inputs = {}
     for argument in list(inspect.signature(function).parameters.values())[1:]:

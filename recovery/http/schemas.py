@@ -1,4 +1,4 @@
-"""JSON Schema for the OpenAPI document: of Python's types, and of objects, lists and names."""
+"""Helpers that build JSON schemas for the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NUMBER: Final[Schema] = {"type": "number"}
 INTEGER: Final[Schema] = {"type": "integer"}
 BOOLEAN: Final[Schema] = {"type": "boolean"}
 KEY: Final = TEXT_KEY.schema
-"""The name of something, or its id."""
+"""The schema of a name or an id."""
 MEANINGS: Final = {
     "task": "The id.",
     "reason": "Why the task did not succeed.",
@@ -47,11 +47,11 @@ MEANINGS: Final = {
     "paused": "Who paused the queue, and why.",
     "next": "What happens next.",
 }
-"""Of fields whose name does not say it."""
+"""Descriptions of the fields whose names are not self-explanatory."""
 
 
 def schema_of(kind: Any, *, without: str = "") -> Schema:
-    """Describe a type of Python as it stands in JSON. `without` is a field that is not sent."""
+    """Return the JSON schema of a Python type. `without` names a dataclass field to leave out."""
     if is_dataclass(kind):
         hints = get_type_hints(kind)
         names = [name for name in current_fields(kind) if name != without]
@@ -68,30 +68,30 @@ def schema_of(kind: Any, *, without: str = "") -> Schema:
 
 
 def meaning(name: str) -> Schema:
-    """Say what a field means."""
+    """Return a schema fragment with the description of a field, or an empty dict if `MEANINGS` has none."""
     return {"description": MEANINGS[name]} if name in MEANINGS else {}
 
 
 def described(schema: Schema, description: str) -> Schema:
-    """Return a schema with a description."""
+    """Return a copy of a schema with a description added."""
     return schema | {"description": description}
 
 
 def object_of(required: dict[str, Schema], optional: dict[str, Schema] | None = None) -> Schema:
-    """Describe an object."""
+    """Return the schema of an object with these required and optional properties."""
     return {"type": "object", "required": list(required), "properties": required | (optional or {})}
 
 
 def list_of(item: Schema) -> Schema:
-    """Describe a list."""
+    """Return the schema of an array whose elements match `item`."""
     return {"type": "array", "items": item}
 
 
 def one_or_list(item: Schema) -> Schema:
-    """Describe a single item, or a batch."""
+    """Return a schema that accepts either a single item or a list of 1 to `BATCH_MAX` items."""
     return {"oneOf": [item, list_of(item) | {"minItems": 1, "maxItems": BATCH_MAX}]}
 
 
 def ref(name: str) -> Schema:
-    """Refer to a schema that has a name."""
+    """Return a `$ref` to a named schema in the OpenAPI document's components."""
     return {"$ref": f"#/components/schemas/{name}"}

@@ -1,4 +1,4 @@
-"""The queue for programs that have only the service's URL and a token."""
+"""The client of the HTTP service, for programs that have a token instead of access to the database."""
 
 from recovery.remote.queue import WAIT_SECONDS, RemoteQueue
 from recovery.remote.service import WORKER_BYTES

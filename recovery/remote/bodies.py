@@ -1,4 +1,4 @@
-"""Claims, messages and steps as the service takes them."""
+"""Functions that serialize claims, messages and steps for requests to the service."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from recovery.model.workflows.steps import NewStep, StepKind
 
 
 def claim_body(claim: Claim) -> dict[str, Any]:
-    """Return what the service needs of a claim."""
+    """Serialize the fields by which the service identifies a claim."""
     checked_claim(claim)
     return {"task_id": claim.task_id, "owner": claim.owner, "fence": claim.fence}
 
 
 def message_body(message: NewMessage) -> dict[str, Any]:
-    """Return a message that does not follow from a task, as the service takes it."""
+    """Serialize a message that is sent directly, as opposed to a follow-up message of a task."""
     body = following_body(message) | {"message_id": message.message_id, "hops": message.hops}
     if message.keep is not None and message.has_generated_id:
         body["has_generated_id"] = True
@@ -30,8 +30,9 @@ def message_body(message: NewMessage) -> dict[str, Any]:
 
 
 def following_body(message: NewMessage) -> dict[str, Any]:
-    """Return a message that follows from a task, as the service takes it."""
-    body = message.changed_options()  # An older service takes whatever uses no newer option.
+    """Serialize a follow-up message of a task."""
+    # Omit defaults, so that an older service accepts any message that uses no newer option.
+    body = message.changed_options()
     if message.carried is not None:
         body["carried"] = json.loads(message.carried)
     if not message.has_default_attempts:
@@ -42,12 +43,12 @@ def following_body(message: NewMessage) -> dict[str, Any]:
 
 
 def delay_body(delay: Duration | None) -> dict[str, Any]:
-    """Return the field for a delay, if there is one."""
+    """Return a dict with the validated `delay` field, or an empty dict if `delay` is None."""
     return {} if delay is None else {"delay": checked_delay(delay)}
 
 
 def update_body(update: Update) -> dict[str, Any]:
-    """Return an update of an exchange, without the fields that have their defaults."""
+    """Serialize one task update for an exchange, leaving out optional fields that have their default value."""
     body = {
         field.name: getattr(update, field.name)
         for field in fields(Update)
@@ -66,12 +67,12 @@ def update_body(update: Update) -> dict[str, Any]:
 
 
 def cost_body(cost: RunCost) -> dict[str, Any]:
-    """Return what a run has cost. An unknown amount is left out."""
+    """Serialize the cost of a run. `usd` is left out if the amount is unknown."""
     return {"claim": claim_body(cost.claim), "run": cost.run} | ({} if cost.usd is None else {"usd": cost.usd})
 
 
 def identity_body(step: NewStep) -> dict[str, Any]:
-    """Return the fields by which later runs recognise a step, as far as it has them."""
+    """Serialize the fields by which later runs recognize a step, leaving out those that are not set."""
     identity = {"step_name": step.name, "arguments": step.arguments, "is_cleanup": step.is_cleanup or None}
     return {name: value for name, value in identity.items() if value is not None}
 
@@ -85,13 +86,17 @@ def _step_body(step: NewStep) -> dict[str, Any]:
     if step.kind is StepKind.WAIT:
         (wait,) = step.messages
         payload = json.loads(wait.payload)
-        return {**body, "events": payload[AWAITED_KEY], "sender": payload["sender"], **_own_time(wait)}
+        return {**body, "events": payload[AWAITED_KEY], "sender": payload["sender"], **_expiry_body(wait)}
     if step.kind is StepKind.ASK:
         (question,) = step.messages
-        return {**body, "to": question.queue, **json.loads(question.payload), **_own_time(question)}
-    return body | {"messages": [following_body(call) | _own_time(call) for call in step.messages]}
+        return {**body, "to": question.queue, **json.loads(question.payload), **_expiry_body(question)}
+    return body | {"messages": [following_body(call) | _expiry_body(call) for call in step.messages]}
 
 
-def _own_time(call: NewMessage) -> dict[str, Any]:
-    """Even the usual 7 days must be named: without them, a call gets the deadline of its caller."""
+def _expiry_body(call: NewMessage) -> dict[str, Any]:
+    """Return the `expires_in` field of a call, or an empty dict if the call has an absolute deadline.
+
+    The field is sent even if it has the default value of 7 days. Without it, the call would inherit its caller's
+    deadline.
+    """
     return {"expires_in": call.expires_in} if call.deadline is None else {}

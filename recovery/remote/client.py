@@ -1,4 +1,4 @@
-"""Requests to `recovery serve`, and what its answers mean as errors of the contract."""
+"""The HTTP client for `recovery serve`. It sends requests, and converts error responses to the library's errors."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import service_token, service_token_file
 
 ANSWER_SECONDS: Final = 30.0
-"""How long an answer may take."""
+"""The timeout for a response from the service."""
 PAUSE_SECONDS: Final = (0.1, 0.5)
-"""How long to wait before a request is sent again."""
+"""The minimum and maximum of the random delay before a request is retried."""
 LOST: Final = "The service's response was lost, so the change may or may not be stored. Check before you call again."
 REPEAT: Final = "The service's response was lost. Repeat the call with the same id or claim: it is stored only once."
 HEADERS: Final = {"Content-Type": "application/json", "User-Agent": "recovery", PROTOCOL_HEADER: str(PROTOCOL)}
 REFUSED_STATUSES: Final = (400, 401, 403, 404, 409, 413, 422)
-"""What the service answers if it has understood the request."""
+"""The HTTP statuses with which the service deliberately refuses a request."""
 FILE_OPTION: Final = "token_file"
 TOKEN_BYTES_MAX: Final = 1_024
 
 
 class Refused(Exception):
-    """The service has refused a request, and says why."""
+    """Raised internally when the service refuses a request. It holds the status and the parsed error body."""
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         super().__init__()
@@ -49,18 +49,21 @@ class Refused(Exception):
 
 
 class Client:
-    """Sends requests with a token: the password of the URL, else that of RECOVERY_TOKEN_FILE or RECOVERY_TOKEN."""
+    """Sends authenticated requests to the service.
+
+    The token is the URL's password. If there is none, it comes from RECOVERY_TOKEN_FILE or RECOVERY_TOKEN.
+    """
 
     def __init__(self, url: sa.URL) -> None:
         if url.host is None:
             raise errors.Misconfigured("The URL of the service has no host. Use https://HOST")
         self.url = with_token(url)
         self._token = read_token(self.url)
-        place = sa.URL.create(url.drivername, host=url.host, port=url.port, database=url.database)
-        self._connections = Connections(place.render_as_string().rstrip("/").removesuffix("/v1"))
+        base_url = sa.URL.create(url.drivername, host=url.host, port=url.port, database=url.database)
+        self._connections = Connections(base_url.render_as_string().rstrip("/").removesuffix("/v1"))
         self._is_closed = False
         self.bytes_max = 0
-        """How much a request may have, if that is known."""
+        """The service's size limit for a request body, or 0 if the limit is not known yet."""
 
     def close(self) -> None:
         """Close the connections."""
@@ -78,9 +81,10 @@ class Client:
         repeatable: bool = False,
         wait_seconds: float = 0.0,
     ) -> Any:
-        """Send a request, and return the answer. Raises an error of the contract, about a task or a claim.
+        """Send a request, and return the parsed response. Raises RecoveryError if the request fails.
 
-        If the answer was lost, a `repeatable` request is sent again. The service may wait for `wait_seconds`.
+        `task_id` and `claim` are used only to build errors. If the response is lost, a `repeatable` request is retried.
+        `wait_seconds` extends the timeout for a long poll.
         """
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         if data is not None and 0 < self.bytes_max < len(data):
@@ -93,7 +97,7 @@ class Client:
         while True:
             try:
                 try:
-                    return self._within_rate(method, path, data, ANSWER_SECONDS + wait_seconds)
+                    return self._send_within_rate(method, path, data, ANSWER_SECONDS + wait_seconds)
                 except Refused as refusal:
                     raise _error(refusal, task_id, claim) from None
             except errors.CommitUnknown as error:
@@ -111,11 +115,11 @@ class Client:
                     raise unknown from error
             time.sleep(random.uniform(*PAUSE_SECONDS))
 
-    def _within_rate(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
-        """Send a request, and wait for as long as the token's rate demands."""
+    def _send_within_rate(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
+        """Send a request. While the token's rate limit refuses it, wait and retry."""
         while True:
             try:
-                return self._once(method, path, data, timeout)
+                return self._send_and_parse(method, path, data, timeout)
             except errors.RateLimited as error:
                 warn_once(f"The token's rate of {error.rate} is used up. Messages wait until it allows them.")
                 until = time.monotonic() + error.retry_after_seconds
@@ -124,57 +128,57 @@ class Client:
                     if self._is_closed or CANCELLATIONS.get():
                         raise
 
-    def _once(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
+    def _send_and_parse(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
         token = self._token
         try:
-            answer = self._send(method, path, data, timeout)
-            if answer.status == 401:  # The token may have been replaced in its file.
+            response = self._send(method, path, data, timeout)
+            if response.status == 401:  # The token may have been replaced in its file.
                 self._token = read_token(self.url)
                 if self._token != token:
-                    answer = self._send(method, path, data, timeout)
+                    response = self._send(method, path, data, timeout)
         except HTTPError as error:
-            raise self._failure(method, error) from error
-        if answer.status >= 300:
-            raise self._refusal(method, answer)
+            raise self._connection_error(method, error) from error
+        if response.status >= 300:
+            raise self._response_error(method, response)
         try:
-            return None if answer.status == 204 else json.loads(answer.data)
+            return None if response.status == 204 else json.loads(response.data)
         except ValueError:
-            raise self._lost(method) from None
+            raise self._lost_response_error(method) from None
 
     def _send(self, method: str, path: str, data: bytes | None, timeout: float) -> urllib3.BaseHTTPResponse:
         request = (method, f"/v1{path}", data, HEADERS | {"Authorization": f"Bearer {self._token}"}, timeout)
-        if method != "POST" and timeout == ANSWER_SECONDS:  # A long poll must not take twice its time.
-            with suppress(ProtocolError):  # The other side may have closed a kept connection just now.
+        if method != "POST" and timeout == ANSWER_SECONDS:  # Do not retry a long poll, which could double its duration.
+            with suppress(ProtocolError):  # The server may have just closed the keep-alive connection.
                 return self._connections.request(*request)
         return self._connections.request(*request)
 
-    def _failure(self, method: str, error: BaseException) -> errors.RecoveryError:
-        """Return the error for a request that got no answer."""
-        if isinstance(error, ProxyError):  # urllib3 also says this of a connection that breaks after the request.
+    def _connection_error(self, method: str, error: BaseException) -> errors.RecoveryError:
+        """Return the error to raise for a request that got no response."""
+        if isinstance(error, ProxyError):  # urllib3 also raises this if the connection breaks after the request.
             error = error.original_error
         if any(isinstance(reason, ssl.SSLCertVerificationError) for reason in error.args):
             return errors.Misconfigured(
                 "The certificate of the service is not trusted. Set SSL_CERT_FILE to the certificate of its CA."
             )
         if isinstance(error, ConnectTimeoutError):  # Any failure to connect: the request was not sent.
-            return self._unreachable(getattr(error.__cause__, "strerror", None))
-        return self._lost(method)
+            return self._unreachable_error(getattr(error.__cause__, "strerror", None))
+        return self._lost_response_error(method)
 
-    def _unreachable(self, reason: str | None = None) -> errors.Unavailable:
+    def _unreachable_error(self, reason: str | None = None) -> errors.Unavailable:
         why = f" ({reason})" if reason else ""
         return errors.Unavailable(
             f"{self._connections.name} does not answer{why}. Nothing was changed. Call again later."
         )
 
-    def _lost(self, method: str) -> errors.RecoveryError:
-        return self._unreachable() if method == "GET" else errors.CommitUnknown(LOST)
+    def _lost_response_error(self, method: str) -> errors.RecoveryError:
+        return self._unreachable_error() if method == "GET" else errors.CommitUnknown(LOST)
 
-    def _refusal(self, method: str, answer: urllib3.BaseHTTPResponse) -> Exception:
-        """Return the error for an answer that is no success."""
+    def _response_error(self, method: str, response: urllib3.BaseHTTPResponse) -> Exception:
+        """Return the exception to raise for a response with a status of 300 or higher."""
         try:
-            problem = json.loads(answer.data)
+            problem = json.loads(response.data)
             kind = getattr(errors, str(problem.get("error")), None)
-            if answer.status == 429 and kind is errors.Busy:
+            if response.status == 429 and kind is errors.Busy:
                 return errors.RateLimited(problem["limit"], problem["retry_after"])
             if kind in (
                 errors.Busy,
@@ -186,29 +190,30 @@ class Client:
             ):
                 failure: errors.RecoveryError = kind(problem["detail"])
                 return failure
-            if answer.status in REFUSED_STATUSES and "detail" in problem:
-                return Refused(answer.status, problem)
+            if response.status in REFUSED_STATUSES and "detail" in problem:
+                return Refused(response.status, problem)
         except (ValueError, AttributeError, KeyError):
-            pass  # It is not from our service, but perhaps from a proxy before it.
-        if answer.status == 413:
+            pass  # The response is not from our service. It may come from a reverse proxy.
+        if response.status == 413:
             return errors.InvalidEnvelope(
                 "A proxy rejected the request as too large. Raise its limit (client_max_body_size)."
             )
-        if answer.status >= 500:
-            return self._lost(method)
-        if answer.status in (408, 429) or self.bytes_max:  # The service was at this URL before.
-            return self._unreachable()
-        if answer.status == 407:
+        if response.status >= 500:
+            return self._lost_response_error(method)
+        # A known size limit shows that the service responded at this URL earlier.
+        if response.status in (408, 429) or self.bytes_max:
+            return self._unreachable_error()
+        if response.status == 407:
             return errors.Misconfigured(f"{self._connections.name} needs a user and a password in the proxy's URL.")
-        if location := answer.headers.get("Location"):
+        if location := response.headers.get("Location"):
             return errors.Misconfigured(f"The service is at another address. Use {location.partition('/v1/')[0]}")
         return errors.Misconfigured(
-            f"No recovery service was found at {self._connections.name} (HTTP status {answer.status}). Check the URL."
+            f"No recovery service was found at {self._connections.name} (HTTP status {response.status}). Check the URL."
         )
 
 
 def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.RecoveryError:
-    """Return the error of the contract."""
+    """Convert a refusal from the service to the matching RecoveryError."""
     problem = refusal.problem
     sentence = str(problem.get("detail"))
     if problem.get("error") == "Fenced" and claim is not None:
@@ -228,7 +233,10 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
 
 
 def with_token(url: sa.URL) -> sa.URL:
-    """Return a URL that has the token or names its file, so that another process needs nothing else."""
+    """Return the URL with the token, or the path of the token file, added from the environment if it has neither.
+
+    Another process can then connect with the URL alone.
+    """
     if url.password or FILE_OPTION in url.query:
         return url
     if file := (service_token_file() or "").strip():
@@ -237,7 +245,10 @@ def with_token(url: sa.URL) -> sa.URL:
 
 
 def read_token(url: sa.URL) -> str:
-    """Return the token of such a URL. A file is read anew each time. Raises Misconfigured."""
+    """Return the token from a URL's password, or from the token file that the URL names.
+
+    The file is read on every call. Raises Misconfigured if the token is missing or malformed.
+    """
     token = str(url.password or "")
     remedy = "Set RECOVERY_TOKEN to"
     if not token and FILE_OPTION in url.query:

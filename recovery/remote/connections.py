@@ -1,4 +1,4 @@
-"""Kept-alive connections to the service, directly or through the proxy that the environment names."""
+"""Pooled HTTP connections to the service, either direct or through the proxy that is set in the environment."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ IDLE_CONNECTIONS_MAX: Final = 256
 RETRY_AFTER_SECONDS_MAX: Final = 21_600.0
 SOCKET_OPTIONS: Final = [
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-    # Routers forget a connection that is silent for minutes, and tell nobody.
+    # Routers silently drop connections that are idle for a few minutes.
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     *(
         (socket.IPPROTO_TCP, getattr(socket, name), 45)
@@ -31,7 +31,10 @@ SOCKET_OPTIONS: Final = [
 
 
 class Connections:
-    """Can be shared between threads, and used after a fork. Nothing is repeated, and no redirect is followed."""
+    """A pool of keep-alive connections to one base URL.
+
+    It is thread-safe, and can be used after a fork. It never retries a request or follows a redirect.
+    """
 
     def __init__(self, base_url: str) -> None:
         self._base_url = base_url
@@ -62,7 +65,10 @@ class Connections:
         *,
         reads: bool = True,
     ) -> urllib3.BaseHTTPResponse:
-        """Send a request, and read the whole answer, or without `reads` its head. Raises the errors of urllib3."""
+        """Send a request, and return the response. Raises urllib3's errors.
+
+        With `reads=False`, only the status and the headers are read, and not the body.
+        """
         notice_fork()
         url = self._base_url + path
         return self._pools.urlopen(
@@ -75,21 +81,24 @@ class Connections:
         self._pools.connection_from_url(self._base_url).close()
 
     def reset(self) -> None:
-        """In a forked child: leave the parent's connections alone, and open new ones."""
-        abandon(self._pools)  # To close one takes a lock that a thread may have held at the fork.
+        """Replace the connection pools in a forked child, without closing the connections of the parent process."""
+        abandon(self._pools)  # Closing a pool takes a lock that another thread may have held at the fork.
         self._pools = self._new_pools()
 
 
-def retry_after_seconds(answer: urllib3.BaseHTTPResponse) -> float:
-    """Return how long an answer asks us to wait, up to 6 hours, or 0 if it does not say."""
+def retry_after_seconds(response: urllib3.BaseHTTPResponse) -> float:
+    """Return the seconds in a response's Retry-After header, capped at 6 hours, or 0 if it is missing or invalid."""
     try:
-        return float(min(urllib3.Retry().get_retry_after(answer) or 0, RETRY_AFTER_SECONDS_MAX))
+        return float(min(urllib3.Retry().get_retry_after(response) or 0, RETRY_AFTER_SECONDS_MAX))
     except (InvalidHeader, ValueError, OverflowError):
         return 0.0
 
 
 def _proxy_for(service: Url) -> Url | None:
-    """Return the proxy for a service. One on this computer has none, so that its token stays here."""
+    """Return the proxy to use for a service's URL, or None to connect directly.
+
+    A service on this machine is never reached through a proxy, so that the token does not leave the machine.
+    """
     # On macOS, a forked process must not ask the system for its proxies.
     proxies = getproxies_environment()
     address = proxies.get(str(service.scheme), "").strip()
@@ -102,19 +111,19 @@ def _proxy_for(service: Url) -> Url | None:
 
 
 def _is_local(host: str) -> bool:
-    """Whether a name or an address is one of this computer's."""
+    """Return whether a host name or an IP address refers to this machine."""
     if host.rstrip(".").rpartition(".")[2] == "localhost":
         return True
     try:
         targets = socket.getaddrinfo(host, 1, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):  # In a company, often only the proxy can look up other names.
+    except (OSError, UnicodeError):  # In corporate networks, often only the proxy can resolve external names.
         return False
     for family, kind, _, _, target in targets:
         address = ip_address(str(target[0]).removeprefix("::ffff:"))
         if address.is_loopback or address.is_unspecified:
             return True
         with suppress(OSError), socket.socket(family, kind) as probe:
-            probe.connect(target)  # Sends nothing: it only chooses the address from which it would.
+            probe.connect(target)  # Connecting a UDP socket sends nothing. It only selects the source address.
             if probe.getsockname()[0] == target[0]:
                 return True
     return False

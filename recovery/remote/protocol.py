@@ -1,7 +1,7 @@
-"""How a client and a service of different releases work together.
+"""Protocol versions and response parsing, which let a client and a service of different releases work together.
 
-A client ignores fields that it does not know, and a service refuses them. The shapes that earlier releases need
-are in `recovery.compat.wire`.
+A client ignores unknown fields in a response, and a service refuses unknown fields in a request. The request and
+response formats of earlier releases are in `recovery.compat.wire`.
 """
 
 from __future__ import annotations
@@ -20,45 +20,48 @@ T = TypeVar("T")
 
 PROTOCOL: Final = 7
 STRICT_FIELDS: Final = 2
-"""The first protocol whose service refuses an unknown field instead of ignoring it."""
+"""The first protocol version in which the service refuses an unknown field instead of ignoring it."""
 NAMED_STEPS: Final = 3
-"""The first protocol with names, arguments and notes of steps, and with the warnings of a retry."""
+"""The first protocol version that supports step names, step arguments, step notes and retry warnings."""
 APPROVALS: Final = 4
-"""The first protocol with which a worker can insist on approval."""
+"""The first protocol version in which a worker can require approval before it runs a task."""
 COSTS: Final = 4
-"""The first protocol with costs and budgets."""
+"""The first protocol version that supports costs and budgets."""
 FUNCTION_FILTER: Final = 5
-"""The first protocol that lists tasks by function and by the state `open`."""
+"""The first protocol version that can filter tasks by function and by the state `open`."""
 STEP_FACTS: Final = 5
-"""The first protocol that records cleanups, and the beginning of a `once`."""
+"""The first protocol version that records which steps are cleanups, and that a `once` step has started."""
 EVENTS: Final = 5
-"""The first protocol with events."""
+"""The first protocol version that supports events."""
 QUEUE_LIMITS: Final = 5
-"""The first protocol with the limits of queues."""
+"""The first protocol version that supports queue limits."""
 INCIDENTS: Final = 6
-"""The first protocol with tracebacks, slots, the overview, the workload, counts, and filters by error."""
+"""The first protocol version with tracebacks, worker slots, the overview, the workload, counts and error filters."""
 UNPAUSES: Final = 7
-"""The first protocol with which a paused worker learns of `unpause`."""
+"""The first protocol version in which a paused worker is notified when its queue is unpaused."""
 CAUSES: Final = 7
-"""The first protocol with which a worker names the cause of a failure."""
+"""The first protocol version in which a worker can report the cause of a failure."""
 ARGUMENT_FILTER: Final = 7
-"""The first protocol that lists tasks by an argument."""
+"""The first protocol version that can filter tasks by an argument."""
 CARRIED_VALUES: Final = 7
-"""The first protocol with the carried values of a message, and with `keep`."""
+"""The first protocol version that supports a message's carried context values and its `keep` option."""
 TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
-"""The settings of a service that its workers have to know."""
+"""The names of the settings that the service reports to its clients in `GET /token`."""
 
 
 def in_path(name: str) -> str:
-    """Return a name as a part of a path. Unescaped, `.` and `..` would be resolved on the way."""
+    """Percent-encode a name for use as a URL path segment.
+
+    Dots are encoded too, because clients and proxies would treat `.` and `..` as relative path segments.
+    """
     return quote(name, safe="").replace(".", "%2E")
 
 
-def from_json(kind: type[T], answer: Mapping[str, Any]) -> T:
-    """Return an answer as a dataclass. Unknown fields are ignored, and missing ones get their defaults."""
-    if kind is Task and "task" in answer:
-        answer = {**answer, "task_id": answer["task"]}
-    return kind(**{name: _decode(hint, answer[name]) for name, hint in _hints(kind).items() if name in answer})
+def from_json(kind: type[T], response: Mapping[str, Any]) -> T:
+    """Build a dataclass from a parsed response. Unknown fields are ignored, and missing fields get their defaults."""
+    if kind is Task and "task" in response:
+        response = {**response, "task_id": response["task"]}
+    return kind(**{name: _decode(hint, response[name]) for name, hint in _hints(kind).items() if name in response})
 
 
 _hints: Final[Any] = cache(get_type_hints)

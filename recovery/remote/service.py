@@ -1,4 +1,4 @@
-"""The service as a client knows it: its token, its limits, and what its release can do."""
+"""The client's view of the service: the token's rights, the service's limits, and the features that it supports."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ from recovery.remote.protocol import CARRIED_VALUES, STRICT_FIELDS, TOLD_LIMITS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
-"""How much of a worker's name is used: the service puts the principal before it."""
+"""The maximum length of a worker's name in bytes. It leaves room for the principal, which the service prepends."""
 
 
 class RemoteService:
-    """Asks the service about the token once, and then sends requests in a form that its release understands."""
+    """A client that adapts its requests to the service's protocol version.
+
+    It fetches that version, the token's rights and the service's limits when it is created.
+    """
 
     def __init__(self, url: sa.URL) -> None:
         from recovery.remote.client import Client  # Programs that use a database never import urllib3.
@@ -42,10 +45,12 @@ class RemoteService:
             raise Misconfigured("This is not the URL of the service. Leave out the path.") from error
         self._client.bytes_max = token["request_bytes_max"]
         self.protocol: int = token.get("protocol", 1)
-        self.knows_functions = "attempts_max" in token  # Both came with the same release.
+        # Task functions and `attempts_max` were added in the same release.
+        self.knows_functions = "attempts_max" in token
         self.works_on: set[str] | None = None if token["operates"] else set(token["works_on"])
         self.sends_to: set[str] = set(token["sends_to"])
-        # The service checks the limits that it does not tell: its retention and, if it is older, that of a chain.
+        # Use generous values for the limits that the service does not report, because it enforces them itself. It never
+        # reports its retention, and older releases do not report the chain limit.
         limits: dict[str, Any] = {"chain_tasks_max": 1_000_000, "retention_seconds": TIME_MAX}
         limits |= {limit: token[limit] for limit in TOLD_LIMITS if limit in token}
         self.settings = Settings(principal=token["name"], allowed_sources={token["name"]}, **limits)
@@ -56,23 +61,23 @@ class RemoteService:
         self._client.close()
 
     def call(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
-        """Send a request, and return the answer. The options are those of `Client.call`."""
+        """Send a request, and return the parsed response. `options` are passed to `Client.call`."""
         if self._is_closed:
             raise Misconfigured("This Queue is closed. Open a new one.")
         if self.protocol < CARRIED_VALUES:
             body = without_carried(body)
         if self.protocol == 1:
             body = without_traces(body)
-            self._check_v1_offers(method, path, body)
+            self._check_v1_supports(method, path, body)
         return self._client.call(method, path, body, **options)
 
     def use_claim(self, verb: str, claim: Claim, *, repeatable: bool = False, **fields: Any) -> Any:
-        """Send a request that needs a valid claim."""
+        """Post a claim and the other `fields` to `/claims/{verb}`, and return the parsed response."""
         body = {"claim": claim_body(claim), **fields}
         return self.call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
     def check_actor(self, by: Actor) -> None:
-        """Raise Unauthorized for another name than the token's."""
+        """Raise Unauthorized if `by` names anyone other than the token's principal."""
         name = by.principal if isinstance(by, AuthContext) else by
         if name not in (None, self.settings.principal):
             raise Unauthorized(
@@ -80,18 +85,24 @@ class RemoteService:
             )
 
     def supports(self, protocol: int) -> bool:
-        """Whether the service has this protocol or a later one. If not, ask it again: it may have been upgraded."""
+        """Return whether the service supports this protocol version.
+
+        If the cached version is too low, it is fetched again, because the service may have been upgraded.
+        """
         if self.protocol < protocol:
             self.protocol = self.call("GET", "/token").get("protocol", 1)
         return self.protocol >= protocol
 
     def require(self, protocol: int, feature: str, *, field: str | None = None) -> None:
-        """Raise `too_old` unless the service supports the protocol that introduced a feature."""
+        """Raise the error from `too_old` unless the service supports `protocol`, the version that added `feature`."""
         if not self.supports(protocol):
             raise too_old(feature, field=field)
 
-    def _check_v1_offers(self, method: str, path: str, body: Any) -> None:
-        """Refuse what the service of 2c0ea14 would ignore in silence."""
+    def _check_v1_supports(self, method: str, path: str, body: Any) -> None:
+        """Raise InvalidEnvelope if a request uses a route or a field that a service with protocol 1 does not support.
+
+        Such a service, from release 0.1.0 (schema 0001), would silently ignore an unknown field.
+        """
         route, _, query = path.partition("?")
         missing = missing_in_v1_service(method, route, [*parse_qs(query), *(body if type(body) is dict else ())])
         if missing is not None:
@@ -99,18 +110,21 @@ class RemoteService:
 
 
 def too_old(feature: str, *, field: str | None = None) -> RecoveryError:
-    """Return the error for a feature that the service lacks: InvalidEnvelope with a `field`, else Misconfigured."""
+    """Return the error for a feature that the service is too old to support.
+
+    The error is InvalidEnvelope if `field` is given, and Misconfigured otherwise.
+    """
     sentence = f"The service is too old for {feature}. Upgrade the service."
     return Misconfigured(sentence) if field is None else InvalidEnvelope(sentence, field=field)
 
 
 def worker_name(owner: str) -> str:
-    """Return the end of a worker's name, as much as the service takes."""
+    """Shorten a worker's name to its last `WORKER_BYTES` bytes, so that the service accepts it."""
     return checked_text(owner, "owner").encode()[-WORKER_BYTES:].decode(errors="ignore")
 
 
 def checked_task_id(task_id: object) -> str:
-    """Return a task id for a path. Anything else cannot be one, and raises NotFound."""
+    """Return `task_id` if it is a well-formed task id, which is safe in a URL path. Otherwise raise NotFound."""
     if not isinstance(task_id, str) or not re.fullmatch("[0-9a-f]{64}", task_id):
         raise NotFound(task_id)
     return task_id

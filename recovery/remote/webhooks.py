@@ -1,4 +1,4 @@
-"""Replies as Standard Webhooks."""
+"""Delivers replies as signed HTTP requests that follow the Standard Webhooks specification."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class WebhookReceiver:
     def __init__(self, url: str, secret: str, *, timeout_seconds: Duration = 30.0) -> None:
         address = _checked_address(url)
         try:
-            secrets = [checked_secret(one, is_standard=True) for one in str(secret).split() or [""]]
+            secrets = [checked_secret(part, is_standard=True) for part in str(secret).split() or [""]]
         except InvalidEnvelope as error:
             raise Misconfigured(str(error)) from None
         self._signers = list(map(standardwebhooks.Webhook, secrets))
@@ -63,8 +63,8 @@ class WebhookReceiver:
         try:
             answer = self._connections.request("POST", self._path, data, headers, self._timeout_seconds, reads=False)
         except HTTPError as error:
-            raise self._failure(error) from None
-        with closing(answer):  # Its body is never read: it could be endless, or repeat the reply.
+            raise self._connection_error(error) from None
+        with closing(answer):  # Never read the body: it could be endless, or echo the reply's content.
             sentence = f"{self._connections.name} has answered with status {answer.status}."
             if answer.status == 410:
                 raise Unauthorized(f"{sentence} It wants no more deliveries.")
@@ -72,7 +72,7 @@ class WebhookReceiver:
                 raise NotAccepted(sentence + REMEDIES.get(answer.status, ""), retry_after_seconds(answer))
         return Receipt(STORED, reply_id, duplicate=False)
 
-    def _failure(self, error: Exception) -> RecoveryError:
+    def _connection_error(self, error: Exception) -> RecoveryError:
         name = self._connections.name
         if isinstance(error, ProxyError):
             error = error.original_error
@@ -94,7 +94,7 @@ def _checked_address(url: str) -> Url:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a host plainly names this computer."""
+    """Return whether a host is `localhost` or a loopback IP address. No DNS lookup is made."""
     try:
         return ip_address(host.strip("[]")).is_loopback
     except ValueError:

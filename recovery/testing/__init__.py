@@ -1,11 +1,11 @@
-"""Tools for tests of programs that use the queue.
+"""Tools for testing programs that use the queue.
 
-`run_claimable` runs your handlers, and `run_request` a whole request with its calls and answers.
-`recovery.testing.fixtures` gives pytest a queue for that, and `redirect` lets the application's own queue work on the
-database of a test.
+`run_claimable` runs your handlers, and `run_request` runs a whole request with its calls and answers.
+`recovery.testing.fixtures` provides a pytest fixture with a queue for them. `redirect` points the application's own
+queue at a test's database.
 
-`check` compares what your processes were told with what the tables say. `recovery.testing.recording` has a queue and a
-receiver that write the histories for it.
+`check` compares the results that your processes received with the contents of the tables. The queue and the receiver in
+`recovery.testing.recording` write the history files that it needs.
 """
 
 from recovery.testing.checker import RULES, Verdict, check

@@ -1,4 +1,4 @@
-"""Judges a run by the contract: what every process was told against what the tables say in the end."""
+"""Checks a test run against the contract, by comparing the results that processes received with the final tables."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from recovery.testing.tables import Place, find_damage, read_queue, read_receive
 RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
     {rule.__name__.replace("_", " "): rule for rule in (*rules.ALL, *waiting_rules.ALL)}
 )
-"""Every rule by the name that its violations have. Its docstring says what must be true."""
+"""All rules, keyed by the name that appears in their violations. Each rule's docstring states what it checks."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """How many operations with an unknown outcome turned out to be stored, and how many not."""
+    """The number of operations with an unknown outcome that turned out to be stored, and the number that did not."""
 
     done: int
     not_done: int

@@ -1,6 +1,7 @@
-"""Histories and tables, with the questions that several rules ask.
+"""The recorded histories and the table rows of a test run, with the lookups that several rules share.
 
-The formats of the contract are written down again here, so that a mistake of the library is not repeated.
+The contract's id and hash formats are reimplemented here on purpose, so that the checker does not inherit a bug from
+the library.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Violation:
 
 
 class ClaimKey(NamedTuple):
-    """Names one claim on a task or on its reply."""
+    """Identifies one claim on a task or on its reply."""
 
     subject: str
     task_id: str
@@ -53,7 +54,7 @@ class ClaimKey(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """A claim as an actor was told of it."""
+    """A claim that an actor received, as recorded in the actor's history."""
 
     key: ClaimKey
     owner: str
@@ -64,7 +65,10 @@ class Grant(NamedTuple):
 
 @dataclass(frozen=True)
 class Evidence:
-    """All that the rules look at. `drained` says that the actors went on until nothing was left to do."""
+    """The input to the checker's rules: the recorded operations and the final table rows.
+
+    `drained` is true if the actors ran until nothing was left to do.
+    """
 
     operations: Sequence[Operation]
     queue: QueueRows
@@ -73,11 +77,11 @@ class Evidence:
     drained: bool = False
 
     def named(self, *names: str, events: Collection[str] = ENDINGS) -> Iterator[Operation]:
-        """The operations with one of these names and outcomes."""
+        """Return the operations that have one of these names, and one of the outcomes in `events`."""
         return (call for call in self.operations if call.name in names and call.event in events)
 
     def answered(self, *names: str) -> Iterator[Operation]:
-        """The operations with one of these names that returned."""
+        """Return the successful operations that have one of these names."""
         return self.named(*names, events=(OK,))
 
     @cached_property
@@ -98,13 +102,19 @@ class Evidence:
 
     @cached_property
     def effect_counts(self) -> Counter[str]:
-        """How often each reply took effect. Without a table of the receiver's own, its receipt is the effect."""
-        own = self.receiver.own_effects
-        return Counter(self.receipt_by_id.keys() if own is None else own)
+        """The number of effects of each reply, by reply id.
+
+        If the receiver has no table of effects, each receipt counts as one effect.
+        """
+        effects = self.receiver.own_effects
+        return Counter(self.receipt_by_id.keys() if effects is None else effects)
 
     @cached_property
     def stored_claims(self) -> dict[ClaimKey, Row]:
-        """Every claim that the tables know, by task and fence: the last in its row, earlier ones in the journal."""
+        """The row of every stored claim, sorted by subject, task and fence.
+
+        The latest claim comes from the row of the task or reply, and earlier claims come from the journal.
+        """
         rows = [(TASK, row) for row in self.queue.tasks] + [(REPLY, row) for row in self.queue.outbox]
         rows += [(row["subject"], row) for row in self.queue.journal if row["subject"] in (TASK, REPLY)]
         claims = {
@@ -115,13 +125,16 @@ class Evidence:
         return dict(sorted(claims.items()))
 
     def was_put_off_again(self, key: ClaimKey) -> bool:
-        """Whether a claim may be missing from the journal, which keeps only the last time that a pause put it off."""
+        """Return whether a claim is missing from the journal because a paused function postponed its task again.
+
+        If a pause postpones a task several times in a row, the journal keeps only the last of those claims.
+        """
         later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
 
     @cached_property
     def grants(self) -> list[Grant]:
-        """Every claim that an actor or a handler was given."""
+        """All claims that actors and handlers received, according to their histories."""
         return [
             Grant(
                 ClaimKey(subject_of(call), claim["task_id"], claim["fence"]),
@@ -136,7 +149,11 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The claims that `resume` calls may have made. A call whose answer is lost runs again, and can then fail."""
+        """The claims that `resume` calls may have created.
+
+        This includes calls that raised Fenced: a call whose response was lost is retried, and the retry can fail
+        although the first try succeeded.
+        """
         keys = set()
         for call in self.named("resume"):
             if call.event in NOT_REFUSED or call.answered["error"] == "Fenced":
@@ -149,7 +166,10 @@ class Evidence:
 
     @cached_property
     def lease_ends(self) -> dict[ClaimKey, float]:
-        """The end of the last known lease of each claim. Workers renew and release their handlers' claims unseen."""
+        """The latest recorded lease expiry of each claim.
+
+        Claims that were recorded by handlers are left out, because workers renew and release them without recording it.
+        """
         ends = {grant.key: grant.lease_until for grant in self.grants if grant.operation.name != "handle"}
         for call in self.answered("renew", "renew_reply"):
             ends[claim_key(call)] = max(ends.get(claim_key(call), 0), call.answered["lease_until"])
@@ -157,7 +177,10 @@ class Evidence:
 
     @cached_property
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
-        """For each stored message, result and cancellation, the operations that asked for exactly that."""
+        """The operations that asked for each stored change, keyed by task id and change.
+
+        The change is `received`, `done` or `cancelled`.
+        """
         requests = defaultdict(list)
         for call in self.named("receive", "cancel", "answer", "handle", *FINISHING):
             if self.is_stored(call):
@@ -170,7 +193,7 @@ class Evidence:
 
     @cached_property
     def _cancelled_for(self) -> defaultdict[str, list[str]]:
-        """The ids of cancelled tasks by their reason."""
+        """The ids of the cancelled tasks, grouped by the reason for their cancellation."""
         task_ids = defaultdict(list)
         for task_id, reply in self.reply_by_task.items():
             if self.task_by_id.get(task_id, {}).get("state") == "cancelled":
@@ -178,26 +201,35 @@ class Evidence:
         return task_ids
 
     def _cancelled_by(self, call: Operation) -> list[str]:
-        """The tasks that a message with `if_open` may have cancelled: unclaimed ones of its sender and key."""
+        """Return the ids of the tasks that a message with `if_open` may have cancelled.
 
-        def line(task_id: str) -> tuple[object, ...]:
+        Only unclaimed tasks with the same sender, queue and key as the message qualify.
+        """
+
+        def sender_queue_and_key(task_id: str) -> tuple[object, ...]:
             task = self.task_by_id[task_id]
             return self.message_by_id.get(task_id, {}).get("sender"), task["queue"], task["key"]
 
-        own = task_of(call)
+        own_id = task_of(call)
         others = (
-            [own] if call.asked["if_open"] in ("skip", "unique") else self._cancelled_for[f"replaced by task {own}"]
+            [own_id]
+            if call.asked["if_open"] in ("skip", "unique")
+            else self._cancelled_for[f"replaced by task {own_id}"]
         )
-        return [other for other in others if line(other) == line(own) and self.task_by_id[other]["owner"] is None]
+        return [
+            other
+            for other in others
+            if sender_queue_and_key(other) == sender_queue_and_key(own_id) and self.task_by_id[other]["owner"] is None
+        ]
 
     def with_retries(self, task_id: str) -> Iterator[Row]:
-        """A task, its retry, and so on (clause 5.8)."""
+        """Yield the row of a task, followed by the row of each successive retry (clause 5.8)."""
         while task_id in self.task_by_id:
             yield self.task_by_id[task_id]
             task_id = digest([self.message_by_id.get(task_id, {}).get("sender"), RETRY_PREFIX + task_id])
 
     def is_stored(self, call: Operation) -> bool:
-        """Whether the tables hold what an operation asked for."""
+        """Return whether the tables contain the change that an operation asked for."""
         if call.name == "accept":
             receipt = self.receipt_by_id.get(call.asked["reply_id"])
             return receipt is not None and sha256(receipt["payload"]) == call.asked["payload"]
@@ -233,30 +265,30 @@ class Evidence:
 
 
 def subject_of(call: Operation) -> str:
-    """Whether an operation concerns a task or a reply."""
+    """Return TASK or REPLY, depending on which of the two an operation acts on."""
     return REPLY if call.name in ("claim_reply", "renew_reply", "settle") else TASK
 
 
 def claim_key(call: Operation) -> ClaimKey:
-    """The claim that was passed to an operation."""
+    """Return the key of the claim that was passed to an operation."""
     return ClaimKey(subject_of(call), call.asked["task_id"], call.asked["fence"])
 
 
 def task_of(call: Operation) -> str:
-    """The id of the task that an operation concerns (clause 2.9)."""
+    """Return the id of the task that an operation acts on. For a message, the id is computed as in clause 2.9."""
     return call.asked.get("task_id") or digest([call.asked["principal"], call.asked["message_id"]])
 
 
 def canonical(value: Any) -> str:
-    """Canonical JSON (clause 2.9)."""
+    """Serialize a value as canonical JSON (clause 2.9)."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
 
 def sha256(text: str) -> str:
-    """The hash of a text."""
+    """Return the SHA-256 hex digest of a string."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def digest(value: Any) -> str:
-    """The hash of a JSON value."""
+    """Return the SHA-256 hex digest of a value's canonical JSON."""
     return sha256(canonical(value))

@@ -1,7 +1,13 @@
-"""What a process asked and was told, as JSON lines in a file of its own: one line before a call, one after it.
+"""History files, in which a process records its calls to the queue and their results.
 
-A line has `actor`, `id` and `name` of the operation, `event` (`invoke`, then `ok`, `fail` or `unknown`), `at` (seconds
-since the epoch) and `said` (the arguments or the answer). Payloads and results appear only as hashes.
+Each process writes its own JSON Lines file, with one line before each call and one line after it. A line has these
+fields:
+
+- `actor`: the name of the process.
+- `id` and `name`: the number and the name of the operation.
+- `event`: `invoke` before the call, and `ok`, `fail` or `unknown` after it.
+- `at`: the time in seconds since the epoch.
+- `said`: the arguments or the result. Payloads and task results appear only as hashes.
 """
 
 from __future__ import annotations
@@ -28,7 +34,7 @@ class DamagedHistory(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of one actor. If the process died during it, `event` is `unknown` and `ended` is None."""
+    """One recorded call by an actor. If the process died during the call, `event` is `unknown` and `ended` is None."""
 
     actor: str
     number: int
@@ -63,7 +69,7 @@ class History:
         return pending
 
     def write(self, of: Pending, event: str, said: Mapping[str, Any]) -> None:
-        """Append one line."""
+        """Append one event of an operation to the history file. `said` contains the arguments or the result."""
         line = {"actor": self.actor, "id": of.number, "name": of.name, "event": event, "at": self._now(), "said": said}
         data = json.dumps(line).encode() + b"\n"
         while data:
@@ -84,29 +90,32 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """An operation that has begun. Call one of its methods, once."""
+    """An operation that has started, but has no outcome yet. Call exactly one of `ok`, `fail` and `unknown`."""
 
     history: History
     number: int
     name: str
 
     def ok(self, **answered: Any) -> None:
-        """It returned."""
+        """Record that the operation succeeded, with the values that it returned."""
         self.history.write(self, OK, answered)
 
     def fail(self, error: BaseException, **facts: Any) -> None:
-        """It was refused, and changed nothing. Only the classes of the error and of its cause are recorded."""
+        """Record that the operation was refused and changed nothing.
+
+        Only the class names of the error and its cause are recorded, not their messages.
+        """
         if error.__cause__ is not None:
             facts["cause"] = type(error.__cause__).__name__
         self.history.write(self, FAIL, {"error": type(error).__name__, **facts})
 
     def unknown(self, error: BaseException) -> None:
-        """It may have been stored or not."""
+        """Record that the operation raised an error, and that its change may or may not have been stored."""
         self.history.write(self, UNKNOWN, {"error": type(error).__name__})
 
 
 def in_folder(folder: Path) -> list[Path]:
-    """Return the histories in a folder."""
+    """Return the paths of the history files in a folder."""
     return sorted(folder.glob("*.jsonl"))
 
 
@@ -118,7 +127,7 @@ def read_histories(paths: Iterable[Path]) -> list[Operation]:
 
 def _read(path: Path) -> Iterable[Operation]:
     operations: dict[int, Operation] = {}
-    # What follows the last line break was being written when the process was killed.
+    # Ignore anything after the last newline: it is a partial line from a process that was killed.
     for number, text in enumerate(path.read_bytes().split(b"\n")[:-1], 1):
         try:
             line = json.loads(text)

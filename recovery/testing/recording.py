@@ -1,4 +1,4 @@
-"""A queue and a receiver that write every call, and its answer, to a history."""
+"""Wrappers for a queue and a receiver that record each call and its result in a history file."""
 
 from __future__ import annotations
 
@@ -32,13 +32,17 @@ R = TypeVar("R")
 
 
 class Recorded:
-    """Makes calls, and records how each ended."""
+    """The base class for wrappers that record each call and its outcome in a history."""
 
     def __init__(self, history: History) -> None:
         self.history = history
 
     def note(self, name: str, call: Callable[[], R], told: Callable[[R], Mapping[str, Any]], **asked: Any) -> R:
-        """Make one call. `told` chooses what is recorded of its answer. An error is recorded and raised."""
+        """Run `call`, record it as the operation `name`, and return its result.
+
+        `told` takes the result and returns the values to record. If the call raises an error, the error is recorded and
+        re-raised.
+        """
         with self._operations(name, [asked]) as (operation,):
             answer = call()
         operation.ok(**told(answer))
@@ -46,7 +50,10 @@ class Recorded:
 
     @contextmanager
     def _operations(self, name: str, items: Sequence[Mapping[str, Any]]) -> Iterator[list[Pending]]:
-        """Begin an operation for each item of one call. An error ends them all."""
+        """Record the start of one operation for each item of a batch call, and yield the pending operations.
+
+        If the block raises an error, it is recorded as the outcome of all of them.
+        """
         operations = [self.history.invoke(name, **asked) for asked in items]
         try:
             yield operations
@@ -63,7 +70,10 @@ class Recorded:
 
 
 class RecordedQueue(Recorded):
-    """The methods of a `Queue` that change something. Unlike there, `claim` and `claim_reply` return lists."""
+    """Wraps a `Queue`, and records calls to the methods that change data.
+
+    Unlike the methods of `Queue`, `claim` and `claim_reply` return lists.
+    """
 
     def __init__(self, queue: Queue, history: History) -> None:
         super().__init__(history)
@@ -131,7 +141,7 @@ class RecordedQueue(Recorded):
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
     def inspect(self) -> None:
-        """Record which tasks wait for nothing at this moment, before a sweep can mend that."""
+        """Record the tasks that are currently in an inconsistent waiting state, before a sweep can repair them."""
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)
         self.note(
@@ -171,7 +181,7 @@ class RecordedQueue(Recorded):
 
 
 class RecordedReceiver(Recorded):
-    """The `accept` of a `Receiver`."""
+    """Wraps a `Receiver`, and records calls to its `accept` method."""
 
     def __init__(self, receiver: Receiver, history: History) -> None:
         super().__init__(history)
@@ -183,12 +193,12 @@ class RecordedReceiver(Recorded):
 
 
 def record_result(history: History, claim: Claim, result: Any) -> None:
-    """Record the result that a handler of `recovery work` is going to return. Call it once in an attempt."""
+    """Record the result that a handler under `recovery work` is about to return. Call this once per attempt."""
     history.invoke("handle", **_result(claim, result)).ok(**_granted([claim]))
 
 
 def record_step(history: History, claim: Claim, step: int, *results: Any) -> None:
-    """Record what a step has returned to a handler: one result, or those of `call_all`. Steps count from 1."""
+    """Record the result that a step returned to a handler, or all results for `call_all`. Step numbers start at 1."""
     history.invoke("step", task_id=claim.task_id, step=step).ok(results=list(map(digest, results)))
 
 

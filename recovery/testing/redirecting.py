@@ -1,4 +1,4 @@
-"""Let the application's own queue work on the connection of a test: in memory, or in a transaction to roll back."""
+"""Redirects an application's queue to a test's connection, such as an in-memory database or an open transaction."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ def redirect(
     If the connection is in a transaction, nothing is committed. While the queue is redirected, it uses a `ManualClock`,
     and `run_claimable` and `run_request` run one handler at a time in the test's own thread.
     """
-    given: object = bind
-    if not isinstance(given, sa.Engine | sa.Connection):
+    untyped_bind: object = bind
+    if not isinstance(untyped_bind, sa.Engine | sa.Connection):
         raise Misconfigured("redirect() takes an Engine or a Connection. For asyncio, use redirect_async().")
     with ExitStack() as stack:
         connection = stack.enter_context(bind.connect()) if isinstance(bind, sa.Engine) else bind
@@ -58,7 +58,7 @@ def redirect(
         shared = _SharedConnection(connection, queue.settings)
         stack.enter_context(shared.beginning_before_writes())
         shared.prepare(empty=empty)
-        with _standing_in(queue, shared, clock, shared.run):
+        with _patch_queue(queue, shared, clock, shared.run):
             yield queue
 
 
@@ -73,8 +73,8 @@ async def redirect_async(
     """Like `redirect`, for an AsyncEngine or AsyncConnection. Run the tasks with `run_claimable_async`."""
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-    given: object = bind
-    if not isinstance(given, AsyncEngine | AsyncConnection):
+    untyped_bind: object = bind
+    if not isinstance(untyped_bind, AsyncEngine | AsyncConnection):
         raise Misconfigured(
             "redirect_async() takes an AsyncEngine or an AsyncConnection. For a synchronous one, use redirect()."
         )
@@ -87,7 +87,7 @@ async def redirect_async(
                 "This call would block the event loop that its connection needs. Await it on an AsyncQueue or on "
                 "queue.on(session), or use asyncio.to_thread."
             )
-        with in_turn:
+        with connection_lock:
             call = connection.run_sync(lambda _: shared.run(work, is_write))
             return asyncio.run_coroutine_threadsafe(call, loop).result()
 
@@ -97,18 +97,18 @@ async def redirect_async(
         shared = await connection.run_sync(_SharedConnection, queue.settings)
         stack.enter_context(shared.beginning_before_writes())
         await connection.run_sync(lambda _: shared.prepare(empty=empty))
-        in_turn = threading.Lock()
-        with _standing_in(queue, shared, clock, run):
+        connection_lock = threading.Lock()
+        with _patch_queue(queue, shared, clock, run):
             yield queue
 
 
 def is_redirected(queue: Queue) -> bool:
-    """Whether a queue is inside `redirect` or `redirect_async`."""
+    """Return whether a queue is currently redirected by `redirect` or `redirect_async`."""
     return not queue.runtime.is_service and database_runtime(queue).transactions.stand_in is not None
 
 
 def _queue_to_redirect(queue: Queue | AsyncQueue | App, engine: sa.Engine, stack: ExitStack | AsyncExitStack) -> Queue:
-    if isinstance(queue, App):  # Its own database is not even looked for. This queue never connects.
+    if isinstance(queue, App):  # Ignore the App's own database. The queue that is opened here never connects.
         url = "sqlite://" if engine.dialect.name == "sqlite" else engine.url
         settings: dict[str, Any] = {"principal": "test", **queue.database.settings}
         return stack.enter_context(Queue.open(url, lazy=True, **settings))
@@ -119,7 +119,7 @@ def _queue_to_redirect(queue: Queue | AsyncQueue | App, engine: sa.Engine, stack
 
 
 @contextmanager
-def _standing_in(
+def _patch_queue(
     queue: Queue, shared: _SharedConnection, clock: ManualClock | None, run: Callable[[Work[Any], bool], Any]
 ) -> Iterator[None]:
     runtime = database_runtime(queue)
@@ -137,7 +137,10 @@ def _standing_in(
 
 
 class _SharedConnection:
-    """Runs the work of a queue on one connection, and commits it unless somebody else's transaction is open."""
+    """Runs all of a queue's database operations on a test's connection.
+
+    Each operation is committed, unless the test or the application has a transaction open on that connection.
+    """
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
         self._connection = connection
@@ -145,14 +148,18 @@ class _SharedConnection:
         self.engine = connection.engine
         self.settings = settings.for_backend(self._backend)
         self._lock = threading.RLock()
-        self._own: sa.RootTransaction | None = None
+        self._own_transaction: sa.RootTransaction | None = None
 
     def beginning_before_writes(self) -> AbstractContextManager[None]:
-        """Python's sqlite3 sends no BEGIN before a SAVEPOINT, so that the commit of a session would be a real one."""
+        """Return a context manager that makes SQLite begin a real transaction before the first write or savepoint.
+
+        Python's sqlite3 sends no BEGIN before a SAVEPOINT. A session's commit would then be permanent, and the test
+        could not roll it back.
+        """
         return self._backend.beginning_before_writes(self._connection)
 
     def prepare(self, *, empty: bool) -> None:
-        """Create the tables if there are none, and check them."""
+        """Create the queue's tables if they are missing, and check the schema. With `empty`, also delete their rows."""
         tables = self.settings.tables
         with self._transaction():
             if stored_revision(self._connection, tables) is None:
@@ -163,20 +170,21 @@ class _SharedConnection:
                     self._connection.execute(sa.delete(table))
 
     def run(self, work: Work[R], is_write: bool) -> R:
-        """See `StandIn`."""
+        """Run one read or write operation on the shared connection, and return its result. This is `StandIn.run`."""
         with self._lock, self._transaction():
             runner = Savepoints(self._connection, self.settings)
             return runner.write(work) if is_write else runner.read(work)
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        # In memory, all connections of an engine are one: a COMMIT here would also store what a session has flushed.
+        # With an in-memory database, all of an engine's connections share one driver connection, so a COMMIT here would
+        # also commit the changes that a session has flushed.
         driver = self._connection.connection.dbapi_connection
         is_in_use = self._backend.is_intact(self._connection) and getattr(driver, "autocommit", None) is not False
         if not self._connection.in_transaction():
-            self._own = self._connection.begin()
+            self._own_transaction = self._connection.begin()
         try:
             yield
         finally:
-            if self._own is not None and self._own.is_active and not is_in_use:
-                self._own.commit()
+            if self._own_transaction is not None and self._own_transaction.is_active and not is_in_use:
+                self._own_transaction.commit()

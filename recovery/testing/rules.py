@@ -1,4 +1,7 @@
-"""The rules of the checker. Each yields what broke it and what was seen. Numbers in brackets are clauses."""
+"""The checker's rules. Each rule yields a pair for every violation: the affected object, and what was observed.
+
+Numbers in square brackets refer to clauses of the contract.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +35,11 @@ Findings: TypeAlias = Iterator[tuple[str, str]]
 Rule: TypeAlias = Callable[[Evidence], Findings]
 EXPECTED_ERRORS: Final = ("Busy", "CommitUnknown", "Fenced", "PayloadCollision", "Unavailable")
 CLOCK_SECONDS: Final = 0.001
-"""Times are doubles; two that should be equal may differ by less than this."""
+"""The tolerance for comparing timestamps, which are floats and can have rounding errors."""
 
 
 def acknowledged_is_stored(run: Evidence) -> Findings:
-    """An acknowledged message has a task, has the content that was sent, and was new once [2.7, 2.10]."""
+    """Check that each acknowledged message is stored unchanged, and acknowledged as new at most once [2.7, 2.10]."""
     new: Counter[str] = Counter()
     for call in run.answered("receive"):
         name = f"task {task_of(call)}"
@@ -49,18 +52,18 @@ def acknowledged_is_stored(run: Evidence) -> Findings:
 
 
 def task_has_inbox(run: Evidence) -> Findings:
-    """Messages and tasks come in pairs, under the hash of sender and message id [2.9]."""
+    """Check that messages and tasks match one to one, and that a task's id hashes its sender and message id [2.9]."""
     for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
         yield f"task {task_id}", "only one of message and task is stored"
     for task_id, message in run.message_by_id.items():
-        name = message["message_id"]  # That of a retry goes on after the old task's id.
+        name = message["message_id"]  # A retry's message id has a suffix after the original task's id.
         name = name[: len(RETRY_PREFIX) + len(task_id)] if name.startswith(RETRY_PREFIX) else name
         if task_id != digest([message["sender"], name]):
             yield f"task {task_id}", "this is not the id of its message"
 
 
 def one_terminal_state(run: Evidence) -> Findings:
-    """An end that `fail`, `release` or `settle` has confirmed is never left [5.4, 7.9]."""
+    """Check that a final state never changes after `fail`, `release` or `settle` returned it [5.4, 7.9]."""
     for call in run.answered(*GIVING_UP):
         rows = run.task_by_id if subject_of(call) == TASK else run.reply_by_task
         confirmed = call.answered["state"]
@@ -70,28 +73,29 @@ def one_terminal_state(run: Evidence) -> Findings:
 
 
 def terminal_has_one_reply(run: Evidence) -> Findings:
-    """A task has a reply if it has ended, and none before [7.1]."""
+    """Check that every ended task has a reply, and that no open task has one [7.1]."""
     ended = {task_id for task_id, task in run.task_by_id.items() if task["state"] in ENDED}
     for task_id in ended ^ run.reply_by_task.keys():
         yield f"task {task_id}", "it has ended without a reply" if task_id in ended else "it has a reply and no end"
 
 
 def reply_says_the_state(run: Evidence) -> Findings:
-    """A receiver has the bytes of the contract: the task's id, state and result [7.1, 7.4]."""
+    """Check that each delivered reply is the canonical JSON of its task's id, state and result [7.1, 7.4]."""
     for task_id, reply in run.reply_by_task.items():
         receipt = run.receipt_by_id.get(f"reply:{task_id}")
         task = run.task_by_id.get(task_id)
         if receipt and task:
             result = json.loads(reply["result"])
             expected = {"kind": "result", "result": result, "status": task["state"], "task_id": task_id}
-            if run.message_by_id.get(task_id, {}).get("root") is not None:  # It also names its chain.
+            # The reply of a task in a chain has additional fields.
+            if run.message_by_id.get(task_id, {}).get("root") is not None:
                 expected = json.loads(receipt["payload"]) | expected
             if receipt["payload"] != canonical(expected):
                 yield f"reply {task_id}", "what was delivered differs from the end of the task"
 
 
 def reply_bytes_never_change(run: Evidence) -> Findings:
-    """Every dispatcher and the receiver got the same bytes [7.1]."""
+    """Check that all dispatchers and the receiver got the same bytes for each reply [7.1]."""
     hashes = defaultdict(set)
     for call in run.answered("claim_reply"):
         for delivery in call.answered["claims"]:
@@ -102,7 +106,7 @@ def reply_bytes_never_change(run: Evidence) -> Findings:
 
 
 def fence_handed_out_once(run: Evidence) -> Findings:
-    """No two claims have the same fence [3.4]."""
+    """Check that no two claims on the same task or reply have the same fence [3.4]."""
     for key, count in Counter(grant.key for grant in run.grants).items():
         if count > 1:
             yield key.name, f"fence {key.fence} was given {count} times"
@@ -113,14 +117,17 @@ def _successive_claims(run: Evidence) -> Iterator[tuple[ClaimKey, ClaimKey]]:
 
 
 def fences_increase(run: Evidence) -> Findings:
-    """A later claim has a higher fence [3.4]."""
+    """Check that a later claim on a task or reply has a higher fence than an earlier one [3.4]."""
     for before, after in _successive_claims(run):
         if run.stored_claims[after]["claimed_at"] < run.stored_claims[before]["claimed_at"] - CLOCK_SECONDS:
             yield after.name, f"fence {after.fence} is older than fence {before.fence}"
 
 
 def leases_never_overlap(run: Evidence) -> Findings:
-    """A claim begins after the lease before it, unless that was given up or resumed by its owner [3.2, 4.3]."""
+    """Check that a claim starts only after the previous claim's lease expired [3.2, 4.3].
+
+    It may start earlier if the previous owner gave up the claim, or resumed it.
+    """
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
     for before, after in _successive_claims(run):
@@ -136,7 +143,7 @@ def leases_never_overlap(run: Evidence) -> Findings:
 
 
 def nothing_after_the_lease(run: Evidence) -> Findings:
-    """A task is finished within its lease and before its deadline [4.1]."""
+    """Check that each done task was finished before its lease expired and before its deadline [4.1]."""
     maybe_renewed = {claim_key(call) for call in run.named("renew", events=(UNKNOWN,))}
     for task_id, task in run.task_by_id.items():
         key = ClaimKey(TASK, task_id, task["fence"])
@@ -148,14 +155,14 @@ def nothing_after_the_lease(run: Evidence) -> Findings:
 
 
 def no_start_after_deadline(run: Evidence) -> Findings:
-    """No task is claimed after its deadline."""
+    """Check that no task was claimed after its deadline."""
     for task_id, task in run.task_by_id.items():
         if task["claimed_at"] is not None and task["claimed_at"] > task["deadline"] + CLOCK_SECONDS:
             yield f"task {task_id}", f"claimed {task['claimed_at'] - task['deadline']:.3f} s after its deadline"
 
 
 def attempts_in_bounds(run: Evidence) -> Findings:
-    """No task gets more attempts than it may have."""
+    """Check that no task got more attempts than its `max_attempts`."""
     for grant in run.grants:
         task = run.task_by_id.get(grant.key.task_id)
         if task and grant.key.subject == TASK and not 1 <= grant.attempt <= task["max_attempts"]:
@@ -163,7 +170,7 @@ def attempts_in_bounds(run: Evidence) -> Findings:
 
 
 def hops_in_bounds(run: Evidence) -> Findings:
-    """A message with too many hops is never worked on."""
+    """Check that the task of a message that reached the hop limit ended without being run."""
     for task_id, message in run.message_by_id.items():
         state = run.task_by_id.get(task_id, {}).get("state")
         if message["hops"] >= run.max_hops and state not in ("hop_limit", "expired"):
@@ -171,7 +178,7 @@ def hops_in_bounds(run: Evidence) -> Findings:
 
 
 def one_effect(run: Evidence) -> Findings:
-    """A receipt belongs to a reply and has one effect, and nothing else has any [7.13]."""
+    """Check that each receipt has a reply and exactly one effect, and that each effect has a receipt [7.13]."""
     for reply_id in run.receipt_by_id.keys() | run.effect_counts.keys():
         replies = int(reply_id.removeprefix("reply:") in run.reply_by_task)
         receipts = int(reply_id in run.receipt_by_id)
@@ -181,14 +188,17 @@ def one_effect(run: Evidence) -> Findings:
 
 
 def sent_has_one_effect(run: Evidence) -> Findings:
-    """A reply that counts as sent has taken effect [7.13]."""
+    """Check that each reply in the state `sent` took effect exactly once at the receiver [7.13]."""
     for task_id, reply in run.reply_by_task.items():
         if reply["state"] == "sent" and (effects := run.effect_counts[f"reply:{task_id}"]) != 1:
             yield f"reply {task_id}", f"it is sent, and has {effects} effects"
 
 
 def answered_is_recorded(run: Evidence) -> Findings:
-    """A confirmed claim, `finish`, `cancel`, `retry`, `answer` or `accept` is stored [3.4, 5.1, 5.6]."""
+    """Check that the change of each successful operation is stored [3.4, 5.1, 5.6].
+
+    This covers claims, `finish`, `cancel`, `retry`, `answer` and `accept`.
+    """
     for grant in run.grants:
         if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner and not run.was_put_off_again(grant.key):
             yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
@@ -198,7 +208,10 @@ def answered_is_recorded(run: Evidence) -> Findings:
 
 
 def moves_are_asked_for(run: Evidence) -> Findings:
-    """An actor has sent each message, has cancelled what is cancelled, and gave each result under the stored claim."""
+    """Check that every stored message, cancellation and result comes from a recorded operation.
+
+    A result must have been submitted under the stored claim. For tasks that have a root task, only results are checked.
+    """
     for task_id, task in run.task_by_id.items():
         is_in_chain = run.message_by_id.get(task_id, {}).get("root") is not None
         changes = {"done"} if is_in_chain else {"received", "done", "cancelled"}
@@ -208,9 +221,9 @@ def moves_are_asked_for(run: Evidence) -> Findings:
 
 
 def refused_changed_nothing(run: Evidence) -> Findings:
-    """What was refused is not stored, unless another operation asked for the same."""
+    """Check that a refused operation's change is not stored, unless another operation asked for the same change."""
     for (task_id, change), calls in run.requests.items():
-        # A call is also cancelled with its caller, and a retry by the id of an earlier task.
+        # A call can be cancelled through its caller, and a retry through the id of an earlier task.
         is_indirect = change == "cancelled" and run.message_by_id.get(task_id, {}).get("root") is not None
         is_stored = change in ("received", run.task_by_id[task_id]["state"])
         if is_stored and not is_indirect and all(call.event == FAIL for call in calls):
@@ -218,18 +231,18 @@ def refused_changed_nothing(run: Evidence) -> Findings:
 
 
 def unknown_is_one_of_two(run: Evidence) -> Findings:
-    """A claim that a recorded owner never heard of comes from one of its calls whose answer was lost."""
+    """Check that each stored claim that its owner never received can be explained by a call with a lost response."""
     allowed = {call.asked["owner"]: 0 for call in run.named(*CLAIMING, "dispatch_once")}
     for call in (*run.named(*CLAIMING, events=(UNKNOWN,)), *run.named("dispatch_once")):
         allowed[call.asked["owner"]] += call.asked["limit"]
-    heard = {grant.key for grant in run.grants} | run.maybe_resumed
-    for owner, count in Counter(row["owner"] for key, row in run.stored_claims.items() if key not in heard).items():
+    received = {grant.key for grant in run.grants} | run.maybe_resumed
+    for owner, count in Counter(row["owner"] for key, row in run.stored_claims.items() if key not in received).items():
         if count > allowed.get(owner, count):
             yield f"owner {owner}", f"{count} claims that it never heard of; its calls explain {allowed[owner]}"
 
 
 def no_other_error(run: Evidence) -> Findings:
-    """Faults and competitors cause only the errors that the contract names for them [10.1]."""
+    """Check that operations raised only the errors that the contract allows for faults and races [10.1]."""
     for call in run.operations:
         too_late = ("WrongState",) if call.name in ("answer", "retry") else ()
         if call.answered.get("error") not in (None, *EXPECTED_ERRORS, *too_late) and not call.answered.get("closed"):
@@ -238,7 +251,10 @@ def no_other_error(run: Evidence) -> Findings:
 
 
 def journal_replays(run: Evidence) -> Findings:
-    """The stored claims of a task have no gap [3.4, 8.3]. Those of a reply may [7.14]."""
+    """Check that the fences of a task's stored claims have no gaps [3.4, 8.3].
+
+    The fences of a reply may have gaps [7.14].
+    """
     # After a purge or a restore, the fences of new tasks begin higher.
     first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:
@@ -249,7 +265,7 @@ def journal_replays(run: Evidence) -> Findings:
 
 
 def nothing_left(run: Evidence) -> Findings:
-    """After a drain, nothing is claimable and no lease has expired."""
+    """Check that a drained run left no claimable task or reply, and no expired lease."""
     for subject, rows in ((TASK, run.queue.tasks), (REPLY, run.queue.outbox)) if run.drained else ():
         for row in rows:
             is_open = row["state"] in ("pending", "running", "sending")

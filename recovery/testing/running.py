@@ -1,4 +1,4 @@
-"""Run handlers in a test: with the real worker, a temporary database, and a clock that only the test moves."""
+"""Helpers that run handlers in a test, with the real worker, a temporary database and a manual clock."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from recovery.worker import Outcome, Worker
 from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.state import WorkerState
 
-LOOK_SECONDS: Final = 0.02
+RECHECK_SECONDS: Final = 0.02
 
 
 @contextmanager
@@ -72,7 +72,7 @@ def run_claimable(
     """
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    worker = _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
+    worker = _DrainingWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
     worker.chores.fires_schedules = schedules
     worker.run(drain=True)
     return outcomes
@@ -89,7 +89,7 @@ async def run_claimable_async(
     """Like `run_claimable`, for an async test. The handlers share the test's event loop."""
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
-    worker = _ImpatientWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
+    worker = _DrainingWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
     worker.chores.fires_schedules = schedules
     await worker.run_async(drain=True)
     return outcomes
@@ -167,8 +167,8 @@ def make_claim(**fields: Any) -> Claim:
     return replace(claim, **{"max_attempts": 3, **fields})
 
 
-class _SameThread(Executor):
-    """Makes each call at once."""
+class _InlineExecutor(Executor):
+    """An executor that runs each submitted call immediately, in the calling thread."""
 
     def submit(self, call: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         future: Future[Any] = Future()
@@ -179,8 +179,11 @@ class _SameThread(Executor):
         return future
 
 
-class _ImpatientState(WorkerState):
-    """Drains only what is claimable, and does not rest when a handler moves the clock."""
+class _DrainingState(WorkerState):
+    """The state of a test worker that stops as soon as no task is claimable.
+
+    Unlike a normal worker, it keeps claiming after a jump of the clock, which a handler can cause in a test.
+    """
 
     def has_open(self) -> bool:
         return False
@@ -189,21 +192,29 @@ class _ImpatientState(WorkerState):
         return not self.stopping
 
 
-class _RequestState(_ImpatientState):
-    """Whenever nothing is claimable, it answers questions, emits events or moves the clock."""
+class _RequestState(_DrainingState):
+    """The worker state for `run_request`.
+
+    Whenever no task is claimable, it answers a question, emits an event or advances the clock, so that the request can
+    continue.
+    """
 
     task_id: str
     answer_to: Callable[[Task], str | None]
     events: Mapping[str, Payload] | None
-    looks_left = 20
-    """Claims skip a task while a late renewal locks it, so look again. The bound is for tasks of paused queues."""
+    rechecks_left = 20
+    """The remaining number of times to try again when a task is claimable, but was not claimed.
+
+    A claim skips a task that a late renewal has locked, so another try can succeed. The limit prevents an endless loop
+    on the tasks of a paused queue.
+    """
 
     def has_open(self) -> bool:
         is_open = self.queue.explain(self.task_id).task.state in states.TASK_OPEN
-        goes_on = is_open and (self._answer() or self._emit() or self._advance())
-        if goes_on:
+        can_continue = is_open and (self._answer() or self._emit() or self._advance())
+        if can_continue:
             self.run.announce_work()
-        return goes_on
+        return can_continue
 
     def _answer(self) -> bool:
         for question in self.queue.questions():
@@ -231,9 +242,9 @@ class _RequestState(_ImpatientState):
         pending = [task for task in sent(self.queue) if task.state == states.PENDING and task.queue in self.queues]
         claimable = {task.queue for task in pending if task.available_at <= self._clock.now}
         limited = self._seconds_until_starts(claimable) if claimable and not self.queue.runtime.is_service else {}
-        if self.looks_left and claimable - limited.keys():
-            self.looks_left -= 1
-            time.sleep(LOOK_SECONDS)
+        if self.rechecks_left and claimable - limited.keys():
+            self.rechecks_left -= 1
+            time.sleep(RECHECK_SECONDS)
             return True
         waits = [task.available_at - self._clock.now for task in pending if task.available_at > self._clock.now]
         waits += [task.deadline - self._clock.now for task in self._open_waits() if task.deadline > self._clock.now]
@@ -242,31 +253,33 @@ class _RequestState(_ImpatientState):
         return bool(waits)
 
     def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
-        """Say how long a rate or a hold keeps the tasks of each queue waiting, if it does."""
+        """Return the seconds until a task may start, for each queue that a rate limit or a hold currently blocks."""
         rows = database_runtime(self.queue).read(
             lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
         )
         return {name: row.outlook()[1] or 0.0 for name, row in rows.items() if row.free_slots() and not row.starts()}
 
 
-class _ImpatientWorker(Worker):
-    """The worker of a test. On a redirected queue, it leaves the one connection to the running handler."""
+class _DrainingWorker(Worker):
+    """The worker that runs handlers in tests.
 
-    _state_class = _ImpatientState
+    A redirected queue has only one connection, so the worker then avoids using it while a handler runs.
+    """
+
+    _state_class = _DrainingState
 
     def __init__(self, queue: Queue | AsyncQueue, handler: Handler | App, **options: Any) -> None:
         super().__init__(queue, handler, **options)
         if is_redirected(self.queue):
             self.is_always_inline = True
             self.execution_state.renews_claims = False
-            self._inline_step_threads = _SameThread()  # A database in memory may refuse any other thread.
+            self._inline_step_threads = _InlineExecutor()  # An in-memory database may refuse other threads.
 
     async def _serve(self, scheduler: Scheduler) -> None:
         if not is_redirected(self.queue):
             return await super()._serve(scheduler)
-        while (
-            not self.execution_state.stopping
-        ):  # One task at a time, so that nothing else uses the connection of its handler.
+        # Run one task at a time, so that nothing else uses the connection while a handler runs.
+        while not self.execution_state.stopping:
             scheduler = self._new_scheduler(asyncio.get_running_loop(), is_inline=False, drain=False, once=True)
             await super()._serve(scheduler)
             if not scheduler.has_claimed:
@@ -274,11 +287,11 @@ class _ImpatientWorker(Worker):
         return None
 
     def _on_signal(self, number: int, _frame: object) -> None:
-        """End the test run, even if a handler hangs in a thread."""
+        """Terminate the process with the signal's default action, so that a hanging handler cannot block the exit."""
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
 
 
-class _RequestWorker(_ImpatientWorker):
+class _RequestWorker(_DrainingWorker):
     execution_state: _RequestState
     _state_class = _RequestState

@@ -1,4 +1,4 @@
-"""The rows that the checker looks at, read with plain SQL from one snapshot of each database."""
+"""Reads the rows that the checker needs, with plain SQL and from a single snapshot of each database."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class QueueRows:
-    """All rows of a queue, each with its `task_id`, and the database's time when they were read."""
+    """The rows of a queue's tables, each with a `task_id` added, and the database time at which they were read."""
 
     inbox: list[Row]
     tasks: list[Row]
@@ -37,7 +37,7 @@ class QueueRows:
 
 @dataclass(frozen=True, slots=True)
 class ReceiverRows:
-    """All receipts, and the reply id of each effect in the receiver's own table, if it has one."""
+    """A receiver's receipts and, if it has its own table of effects, the reply id of each row in that table."""
 
     receipts: list[Row]
     own_effects: list[str] | None = None
@@ -58,19 +58,19 @@ def read_queue(place: Place) -> QueueRows:
 
 
 def read_open_tasks(connection: sa.Connection, prefix: str) -> list[Row]:
-    """Read the open tasks in one statement, and so from one snapshot."""
+    """Read the rows of all open tasks. A single statement is used, so that they come from one snapshot."""
     return _rows(connection, f"{prefix}tasks", sa.column("ended_at").is_(None))
 
 
 def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:
-    """Read the receipts, and the column `reply_id` of the table `own_effects`."""
+    """Read a receiver's receipts and, if `own_effects` names a table, that table's `reply_id` column."""
     with _snapshot(place.url) as connection:
         effects = None if own_effects is None else [row["reply_id"] for row in _rows(connection, own_effects)]
         return ReceiverRows(_rows(connection, f"{place.prefix}receipts"), effects)
 
 
 def find_damage(url: str) -> list[str] | None:
-    """Return what SQLite's integrity check reports, or None on PostgreSQL."""
+    """Return the problems that SQLite's integrity check finds, or None on PostgreSQL, where no check is run."""
     with _snapshot(url) as connection:
         if connection.dialect.name != "sqlite":
             return None

@@ -13,7 +13,11 @@ from recovery.testing.tables import Row
 
 
 def stranded(tasks: Iterable[Row]) -> Findings:
-    """Find what waits for nothing, or does not wait, in one snapshot of the table of tasks."""
+    """Yield a finding for each open task whose waiting state is inconsistent, in one snapshot of the tasks table.
+
+    A task must be suspended if and only if it has an open call. Among the open tasks with the same key, exactly one
+    must not be blocked.
+    """
     open_tasks = [task for task in tasks if task["ended_at"] is None]
     callers = {task["caller"] for task in open_tasks}
     holders = Counter((task["queue"], task["key"]) for task in open_tasks if task["state"] != "blocked")
@@ -27,9 +31,10 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 
 def waits_for_something(run: Evidence) -> Findings:
-    """A task is suspended exactly while it has an open call, and a key in use has one holder.
+    """Check that a task is suspended if and only if it has an open call, and that each key in use is held by one task.
 
-    The sweep would hide a lost wake-up from the final tables, so snapshots during the run count too.
+    Snapshots from during the run are checked too, because the sweep repairs a lost wake-up before the final tables are
+    read.
     """
     yield from stranded(run.queue.tasks)
     yield from {(name, seen) for call in run.answered("inspect") for name, seen in call.answered["stranded"]}
@@ -48,22 +53,22 @@ def _end_of(task: Row) -> float:
 
 
 def key_runs_in_order(run: Evidence) -> Findings:
-    """A task is claimed only after all earlier tasks of its key have ended, so their claims never overlap.
+    """Check that a task is claimed only after all earlier tasks with the same key have ended.
 
-    A debounced task is left out, because it can take the place of an earlier one.
+    Debounced tasks are skipped, because they can take the place of an earlier task.
     """
     claimed_at = _claim_times(run)
     free_at: dict[tuple[str, str], float] = defaultdict(lambda: -math.inf)
     for task in sorted(run.queue.tasks, key=lambda task: task["number"]):
         if task["key"] is not None and task.get("burst_at") is None:
-            line = task["queue"], task["key"]
-            if any(at < free_at[line] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
+            queue_and_key = task["queue"], task["key"]
+            if any(at < free_at[queue_and_key] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
                 yield f"task {task['task_id']}", "it was claimed while an earlier task of its key was open"
-            free_at[line] = max(free_at[line], _end_of(task))
+            free_at[queue_and_key] = max(free_at[queue_and_key], _end_of(task))
 
 
 def caller_waits_for_its_calls(run: Evidence) -> Findings:
-    """No task is claimed while one of its calls is open."""
+    """Check that no task was claimed while a task that it called was still open."""
     claimed_at = _claim_times(run)
     for call in run.queue.tasks:
         began = call["received_at"] + CLOCK_SECONDS
@@ -73,7 +78,10 @@ def caller_waits_for_its_calls(run: Evidence) -> Findings:
 
 
 def steps_return_what_is_stored(run: Evidence) -> Findings:
-    """In every run, a step returned the stored value of `once`, or the results of its calls in their order."""
+    """Check that each step returned its stored result in every run of the handler.
+
+    The stored result is the value of a `once` step, or the results of the step's calls in their order.
+    """
     stored = defaultdict(list)
     for item in sorted(run.queue.steps, key=lambda item: item["item"]):
         is_done = run.task_by_id.get(item["called"], {}).get("state") == "done"

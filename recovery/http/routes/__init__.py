@@ -1,4 +1,4 @@
-"""The routes for programs, in a module for each subject. `recovery.http.routing` says how to declare one."""
+"""The API routes, with one module per subject. See `recovery.http.routing` for how to declare a route."""
 
 from typing import Final
 
@@ -33,6 +33,6 @@ SUBJECTS: Final = (
     logs,
     continuations,
 )
-"""In the order of the reference."""
+"""The route modules, in the order in which the HTTP reference lists them."""
 ROUTES: Final = [route for subject in SUBJECTS for route in subject.routes.routes]
 SCHEMAS: Final = {name: schema for subject in SUBJECTS for name, schema in subject.routes.schemas.items()}

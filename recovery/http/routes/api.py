@@ -1,4 +1,4 @@
-"""The API as routes for Starlette. The token alone says who sends a request."""
+"""Converts the declared API routes to Starlette routes. The caller is identified only by the bearer token."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from recovery.http.service import Service
 
 
 class Api:
-    """Serves the declared routes, their description, and webhooks."""
+    """Serves the declared routes, the OpenAPI document, and the webhook endpoint."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -32,7 +32,7 @@ class Api:
             return Answer(description)
 
         paths: dict[str, dict[str, Route]] = {}
-        # Names can have slashes, so `/tasks/{task}` also matches `/tasks/{task}/cancel`, and has to come after it.
+        # Names can contain slashes, so `/tasks/{task}` also matches `/tasks/{task}/cancel`, and must come after it.
         for route in sorted(ROUTES, key=lambda route: route.path.endswith("}")):
             paths.setdefault(route.path, {})[route.method] = route
         return [
@@ -45,7 +45,7 @@ class Api:
         ]
 
     def _endpoint(self, methods: Mapping[str, Route]) -> Callable[[Request], Awaitable[Response]]:
-        """Require a token; return errors as problem+json."""
+        """Return the Starlette endpoint for one path. It requires a token, and returns errors as problem+json."""
         service = self._service
 
         async def answer(request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""Use a claim: renew it, store a checkpoint, or end the attempt."""
+"""Routes that use a claim to renew its lease, store a checkpoint, or end the attempt."""
 
 from __future__ import annotations
 
@@ -46,7 +46,11 @@ OwnClaim: TypeAlias = Annotated[Claim, OWN_CLAIM.described("The object returned 
 
 
 def _parse(data: bytes) -> dict[str, Any]:
-    """An empty body is not JSON here, and one that is no object is refused for its missing claim."""
+    """Parse the body of a request that uses a claim.
+
+    An empty body is refused as invalid JSON. JSON that is not an object is treated as an empty object, so that the
+    error reports the missing claim.
+    """
     body = parse_json(data)
     return body if isinstance(body, dict) else {}
 

@@ -1,4 +1,4 @@
-"""Continue a task."""
+"""The route that sends a follow-up message to the agent that completed a task."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ routes: Final = Routes()
 
 
 def _check_may_continue(task: Task, access: Access) -> None:
-    """Unlike a retry, this sends new words, so an operator too needs the right to send to the queue."""
+    """Raise Problem unless the token may send to the task's queue.
+
+    Unlike a retry, a continuation sends new content, so even an operator needs this right.
+    """
     checked_target({"to": task.queue}, access, frozenset())
 
 

@@ -1,4 +1,4 @@
-"""The exchange of a worker with many slots."""
+"""The `/exchanges` route, with which a worker renews claims, ends attempts and claims tasks in a single request."""
 
 from __future__ import annotations
 
@@ -183,14 +183,14 @@ def exchange(
         raise Problem(422, "updates must name each task only once.", "updates")
     checked_int(sum(demand.limit for demand in demands), "limit", 0, BATCH_MAX)
     owner = owner_prefix(context.access) + worker
-    answer = context.queue.runtime.exchange(
+    exchanged = context.queue.runtime.exchange(
         Exchange(owner, updates, demands, isolated_from, is_idle, costs=costs, paused=paused, resumed=resumed)
     )
-    for updated in answer.updated:
-        if updated.state == LOST:  # The true reason says what has become of the task, and a claim can be guessed.
+    for updated in exchanged.updated:
+        if updated.state == LOST:  # Hide the real reason: it reveals the task's state, and a claim can be guessed.
             updated.reason = "the task has ended, or another worker may have it"
-    # Row numbers would tell a client how many tasks others have sent.
-    return Answer({name: value for name, value in asdict(answer).items() if name != "numbers"})
+    # Leave out the row numbers, which would reveal how many tasks other clients have sent.
+    return Answer({name: value for name, value in asdict(exchanged).items() if name != "numbers"})
 
 
 routes.named("Exchange", fields_schema(declared_inputs(exchange)))

@@ -1,4 +1,4 @@
-"""Cancel, retry and resolve a task."""
+"""Routes that cancel, retry and resolve a task."""
 
 from __future__ import annotations
 
@@ -77,11 +77,9 @@ async def retry(
     budget_usd: Annotated[float | None, BUDGET] = None,
 ) -> Response:
     """Retry a task that failed, was cancelled or expired."""
-    service = context.service
-    access = context.access
-    await service.use_rate(access)
+    await context.service.use_rate(context.access)
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
-    ack = await service.call(context.queue.retry, task.task_id, by=actor(access), why=why, **options)
+    ack = await context.service.call(context.queue.retry, task.task_id, by=actor(context.access), why=why, **options)
     warnings = {"warnings": ack.warnings} if ack.warnings else {}
     return Answer({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
 
@@ -95,12 +93,13 @@ def show_retry_warnings(
     ] = False,
 ) -> Response:
     """List what a retry of a task may repeat or skip."""
-    task_ids = [] if task.payload is None else [task.task_id]  # Warnings name steps, which go with the payload.
+    # Warnings mention steps, so they are hidden from a token that may not read the payload.
+    task_ids = [] if task.payload is None else [task.task_id]
     warnings = context.queue.retry_warnings(task_ids, from_start=from_start)
     return Answer({"warnings": warnings.get(task.task_id, ())})
 
 
-# Strict, because a misspelt result would close the case.
+# This route is strict, because ignoring a misspelt `result` field would close the task without a result.
 @routes.add("POST", "/tasks/{task}/resolve", {200: ("The task is resolved.", schema_of(Resolved))}, is_strict=True)
 def resolve(
     context: Context, task: VisibleTask, why: Why = None, result: Annotated[Any, RESULT] = NO_RESULT

@@ -1,4 +1,4 @@
-"""The log of a task, as it is shown and as a worker reports it."""
+"""The route that returns a task's log, and the field in which a worker reports new log output."""
 
 from __future__ import annotations
 

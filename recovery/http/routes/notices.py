@@ -1,4 +1,4 @@
-"""Claim and settle the notices of questions, for a dispatcher that has only a token."""
+"""Routes with which a dispatcher claims question notices and records their delivery, without database access."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ routes: Final = Routes()
 
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
-    """Whoever claims a notice can keep it from its person."""
+    """Validate a list of recipients, and check that the token may deliver their notices.
+
+    Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
+    """
     people = checked_names(value, name)
     access = context.access
     if not access.operates and set(people) != {access.name}:
@@ -67,7 +70,7 @@ def claim_notice(
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
-    """Leave out the title of a request that the token may not read."""
+    """Return a notice, with the title of its request removed unless the token may read that request."""
     body = json.loads(notice.payload)
     request = None if body["title"] is None else context.queue.task(body["root"])
     if request is not None and (part := visible_part(request, context.access)) is not None and part.payload is not None:

@@ -1,4 +1,4 @@
-"""What an operator reads first: what needs attention, and the workload."""
+"""Routes that give operators an overview of problems that need attention, and of the workload."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""List and answer questions."""
+"""Routes that list and answer questions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Count the tasks of queues, claim one, and limit a queue."""
+"""Routes that count the tasks in queues, claim a task, and set a queue's limits."""
 
 from __future__ import annotations
 
@@ -51,7 +51,10 @@ ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can t
 
 
 def worked_queues(*, or_operator: bool = False) -> Parameter:
-    """Return the argument for the queue in the path and those in `also`. The token must work on them."""
+    """Declare a route argument that lists the queue in the path and the queues in the `also` query parameter.
+
+    The token must be allowed to work on all of them or, with `or_operator`, belong to an operator.
+    """
 
     def read(context: Context) -> list[str]:
         queues = [context.request.path_params["queue"], *context.request.query_params.getlist("also")]
@@ -83,7 +86,7 @@ async def claim(
     await service.note_claiming(owner, queues)
 
     async def poll() -> Claim | None:
-        if await context.request.is_disconnected():  # Nobody would work on the task.
+        if await context.request.is_disconnected():  # Do not claim a task for a client that has disconnected.
             raise ClientDisconnect
         return await service.call(context.queue.claim, owner, queues)
 
@@ -106,7 +109,7 @@ async def list_claimable(
     return Answer(await context.long_poll(poll, watch, wait, service.read_polls) or [])
 
 
-def _read_limited(queue: str, _: str, context: Context) -> str:
+def _read_queue_to_limit(queue: str, _: str, context: Context) -> str:
     if not context.access.operates:
         raise Problem(403, "Only an operator may limit a queue. Use a token created with --operate.")
     return queue
@@ -115,7 +118,7 @@ def _read_limited(queue: str, _: str, context: Context) -> str:
 @routes.add("PUT", "/limits/{queue}", {204: ("The limits are stored.", None)}, is_strict=True)
 def limit(
     context: Context,
-    queue: Annotated[str, in_path("queue", "The name of the queue.", _read_limited)],
+    queue: Annotated[str, in_path("queue", "The name of the queue.", _read_queue_to_limit)],
     rate: Annotated[str | None, Field(STRING).described("How many tasks may start, such as `600/minute`.")] = None,
     running: Annotated[int | None, Field(INTEGER).described("How many tasks may run at a time.")] = None,
     fair: Annotated[bool, FLAG.described("true: share the queue fairly among keys, so that they take turns.")] = False,

@@ -1,4 +1,4 @@
-"""Send messages, and emit events."""
+"""Routes that send messages and emit events."""
 
 from __future__ import annotations
 
@@ -49,7 +49,10 @@ STORED: Final = routes.named(
 
 
 def message_schemas(attempts_max: int) -> dict[str, Schema]:
-    """Describe the messages that `envelope_of` and `message_of` read, for a service with this setting."""
+    """Return the JSON schemas of a sent message and of a follow-up message.
+
+    `envelope_of` and `message_of` parse these messages. `attempts_max` is the upper limit for `max_attempts`.
+    """
     required = {"to": described(KEY, "The queue."), "payload": PAYLOAD}
     options = OPTIONS | {"max_attempts": OPTIONS["max_attempts"] | {"maximum": attempts_max}}
     sent = {
@@ -91,7 +94,7 @@ async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref(
     auth = AuthContext(access.name)
     if isinstance(body, list):
         acks = await service.call(context.queue.receive_all, envelopes, auth)
-    else:  # Shares its COMMIT with others.
+    else:  # A single message can share a group commit with concurrent requests.
         acks = [await service.call(context.queue.receive, envelopes[0], auth, parent=parent)]
     answers = [{"task": ack.task_id, "duplicate": ack.duplicate} for ack in acks]
     status = 200 if all(ack.duplicate for ack in acks) else 202

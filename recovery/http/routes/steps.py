@@ -1,4 +1,7 @@
-"""The steps of a worker with a token. The service builds each step itself, and takes a value only for `once`."""
+"""Routes and fields with which a remote worker reads and stores the steps of a task.
+
+The service builds each step itself from validated fields. It accepts a step's result from the worker only for `once`.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +90,7 @@ def _read_calls(value: object, name: str, context: Context) -> list[Message]:
     return [message_of(item, context.access) for item in items]
 
 
-# A step that waits has the fields of HEAD and IDENTITY, and either those of its kind or KEPT.
+# A waiting step has the fields in HEAD and IDENTITY, plus either its kind's entry in FIELDS_BY_KIND or KEPT.
 HEAD: Final[Fields] = {"number": NEXT_STEP.required(), "kind": Field({"enum": list(map(str, StepKind))}).required()}
 PERSON: Final = Field(KEY, lambda value, _, context: _check_right("ask", value, context.access))
 EXPIRES_IN: Final = Field(OPTIONS["expires_in"]).described(
@@ -117,7 +120,7 @@ WAITING_STEP: Final = routes.named("Step", fields_schema({**HEAD, **KINDS_FIELDS
 
 
 def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
-    """Return the step with which a worker suspends its task. This can read the database."""
+    """Parse the step that a worker sends when it suspends its task. This may read the database."""
     if isinstance(item, dict) and "kept" in item and item.get("kind") in list(StepKind):
         fields = {"kept": KEPT, **FIELDS_BY_KIND[StepKind.SLEEP]}
         build = _kept_step
@@ -132,8 +135,11 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    """A kept call that is not done is sent again, so the token needs the same right as for a new one."""
-    with suppress(Fenced):  # The exchange answers that for this update alone.
+    """Build a step that reuses one that a retry kept from the original task.
+
+    A kept call that is not done is sent again, so the token needs the same right as for a new call.
+    """
+    with suppress(Fenced):  # The exchange reports a lost claim for this update, without failing the others.
         for call in context.queue.runtime.steps(claim, values["kept"]):
             if call.state not in (None, DONE) and call.kind != StepKind.WAIT:
                 _check_right(call.kind, call.target, context.access)
@@ -159,7 +165,7 @@ def _new_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep
 
 
 NOTE_KINDS: Final = [str(kind) for kind in Note if kind not in (Note.FAILED, Note.LATE, Note.BEGUN)]
-"""The others are the database's own findings."""
+"""The kinds of step note that a worker may report. The other kinds are recorded only by the queue itself."""
 NOTE_FIELDS: Final[Fields] = {
     "step": checked_by(INTEGER, partial(checked_int, low=-NUMBER_MAX, high=NUMBER_MAX)).required(),
     "kind": Field({"enum": NOTE_KINDS}).required(),
@@ -179,7 +185,11 @@ NOTES: Final = list_field(Field(routes.named("StepNote", fields_schema(NOTE_FIEL
 
 
 def _read_worked_claim(value: object, name: str, context: Context) -> Claim:
-    """A claim can be guessed, so a token of the same name that does not work gets no steps. This reads the database."""
+    """Parse a claim, and check that the token may work on the claimed task's queue. This reads the database.
+
+    A claim can be guessed. Without this check, another token of the same principal could read the task's steps without
+    having the right to work on its queue.
+    """
     claim = claim_of(value, context.access, name)
     task = context.queue.task(claim.task_id)
     if task is not None and task.owner == claim.owner:

@@ -1,4 +1,4 @@
-"""How GitHub, Stripe and the senders of Standard Webhooks sign a delivery, and what it says."""
+"""Signature verification and event parsing for each kind of webhook: GitHub, Stripe and Standard Webhooks."""
 
 from __future__ import annotations
 
@@ -24,31 +24,37 @@ from recovery.model.encoding.canonical import content_hash
 from recovery.model.validation import checked_text, is_text_key
 
 GITHUB_BYTES_MAX: Final = 25 * 1024 * 1024
-"""GitHub sends nothing larger. Up to this size, signatures of all kinds are checked."""
+"""The size of GitHub's largest deliveries. For every kind of webhook, signatures are verified up to this size."""
 FORM_START: Final = b"payload="
 MCP_HEADER: Final = "X-MCP-Subscription-Id"
 DISPATCH_FIELDS: Final = {
     "repository_dispatch": {"action", "branch", "client_payload"},
     "workflow_dispatch": {"inputs", "ref", "workflow"},
 }
-"""Events that ask for the same thing again and again, with no id or time in the body, and the fields that mark them."""
+"""GitHub's dispatch events, and the body fields that identify each of them.
+
+Their bodies contain no id or timestamp, so two separate events can have identical bodies.
+"""
 STANDARD_HEADERS: Final = ("webhook-id", "webhook-timestamp", "webhook-signature")
 STRIPE_HEADER: Final = "Stripe-Signature"
 TOLERANCE_SECONDS: Final = 300
-UNTIMELY: Final = (
+BAD_TIMESTAMP: Final = (
     "The signature is valid, but its timestamp is more than 5 minutes {side} the service's clock. "
     "Check both clocks, and sign each attempt with the current time. Otherwise it may be a replay."
 )
 
 
 class Incoming(ABC):
-    """One request to a webhook. At most `bytes_max` of its body are kept in memory."""
+    """The base class for an incoming webhook request. At most `bytes_max` bytes of its body are kept in memory."""
 
     signature_headers: tuple[str, ...]
     delivery_id = ""
-    """The sender's id for the delivery, as soon as it is known."""
-    untimely: Problem | None = None
-    """Set by `signed_body` if the signature is right but its time is not, so that the delivery may be a replay."""
+    """The id that the sender gave the delivery. It is empty until it has been read from the request."""
+    timestamp_error: Problem | None = None
+    """The error for a delivery whose signature is valid, but whose timestamp is too far from the current time.
+
+    Such a delivery may be a replay. `signed_body` sets this attribute.
+    """
 
     def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
         assert webhook.secret
@@ -58,29 +64,36 @@ class Incoming(ABC):
         self._bytes_max = bytes_max
 
     def looks_like_delivery(self) -> bool:
-        """Whether a wrong signature is worth a warning."""
+        """Return whether the request looks like a real delivery, so that an invalid signature should be logged."""
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
-        """Return the answer to a request that is no delivery and needs no signature, if this is one."""
+        """Return the response to an unsigned handshake request, or None if this request is not a handshake."""
         return None
 
     @abstractmethod
     async def signed_body(self) -> bytes:
-        """Return the raw body, or the start of one that is too large. Raises Problem unless its signature is right."""
+        """Verify the signature, and return the raw body. Raises Problem if the signature is invalid.
+
+        A body that is too large is truncated.
+        """
 
     @abstractmethod
     def event(self, data: bytes) -> Event | Response:
-        """Return what is to be stored, or the answer if nothing is. Raises Problem or InvalidEnvelope."""
+        """Parse the body into the event to store, or return a response if there is nothing to store.
+
+        Raises Problem or InvalidEnvelope if the body is refused.
+        """
 
     async def _read_into(self, signature: hmac.HMAC) -> bytes:
         data = bytearray()
 
-        def take(chunk: bytes) -> None:
-            signature.update(chunk)  # Also of a body that is too large: if it is signed, its loss needs attention.
+        def on_chunk(chunk: bytes) -> None:
+            # Hash an oversized body in full too: if its signature is valid, the refusal must be recorded.
+            signature.update(chunk)
             data.extend(chunk[: self._bytes_max + 1 - len(data)])
 
-        await stream_body(self._request, max(GITHUB_BYTES_MAX, self._bytes_max), take)
+        await stream_body(self._request, max(GITHUB_BYTES_MAX, self._bytes_max), on_chunk)
         return bytes(data)
 
     def _check_size(self, data: bytes) -> None:
@@ -89,10 +102,15 @@ class Incoming(ABC):
 
     def _check_time(self, signed_at: int, arrived_at: float) -> None:
         if abs(signed_at - arrived_at) > TOLERANCE_SECONDS:
-            self.untimely = Problem(401, UNTIMELY.format(side="behind" if signed_at < arrived_at else "ahead of"))
+            self.timestamp_error = Problem(
+                401, BAD_TIMESTAMP.format(side="behind" if signed_at < arrived_at else "ahead of")
+            )
 
     def _wrong_signature(self, sentence: str) -> Problem:
-        """Return the problem for a signature that does not match. If it is of another kind, that is the mistake."""
+        """Return the 401 error for an invalid signature.
+
+        If the request has the signature header of a different kind of webhook, the error reports that instead.
+        """
         kinds = [name for name, kind in KINDS.items() if any(map(self._request.headers.get, kind.signature_headers))]
         if kinds and self.webhook.kind not in kinds:
             sentence = (
@@ -102,7 +120,11 @@ class Incoming(ABC):
 
 
 class FromGitHub(Incoming):
-    """GitHub signs the body alone, so the body says whether a delivery can be new, and how it is encoded."""
+    """A webhook request from GitHub.
+
+    GitHub signs only the body and not the headers. Duplicates and the body's encoding are therefore detected from the
+    body.
+    """
 
     id_header = "X-GitHub-Delivery"
     signature_headers = ("X-Hub-Signature-256",)
@@ -122,8 +144,8 @@ class FromGitHub(Incoming):
 
     def event(self, data: bytes) -> Event | Response:
         name = self._request.headers.get("X-GitHub-Event")
-        wanted = {event.partition(".")[0] for event in self.webhook.events}
-        if name not in wanted and (wanted or name == "ping"):
+        accepted_names = {event.partition(".")[0] for event in self.webhook.events}
+        if name not in accepted_names and (accepted_names or name == "ping"):
             return _ignored()
         self._check_size(data)
         if data.startswith(FORM_START):
@@ -132,21 +154,21 @@ class FromGitHub(Incoming):
         if not takes_event(self.webhook, f"{name}.{_text(body, 'action') or ''}"):
             return _ignored()
         delivery_id = checked_text(self.delivery_id, self.id_header)
-        # The name of the event is not signed, so it alone must not lift the guard against replays.
+        # The event name is not signed, so the body must match it before replay protection is relaxed.
         is_dispatch = name in DISPATCH_FIELDS and isinstance(body, dict) and DISPATCH_FIELDS[name] <= body.keys()
         digest = hashlib.sha256(data).hexdigest() + (f"/{delivery_id}" if is_dispatch else "")
         return Event(delivery_id, name, body, digest, self.webhook.fields)
 
 
 class FromStandard(Incoming):
-    """Standard Webhooks, and MCP Events, which are a profile of them."""
+    """A request that follows the Standard Webhooks specification. This includes MCP Events, which build on it."""
 
     id_header = "webhook-id"
     signature_headers = ("webhook-signature", "svix-signature")
 
     def __init__(self, webhook: Webhook, request: Request, bytes_max: int) -> None:
         super().__init__(webhook, request, bytes_max)
-        # Svix signs in the same way, under names of its own.
+        # Svix uses the same signature scheme with different header names.
         prefix = "webhook-" if "webhook-signature" in request.headers else "svix-"
         self._signing = {name: request.headers.get(name.replace("webhook-", prefix), "") for name in STANDARD_HEADERS}
         self.delivery_id = self._signing[self.id_header]
@@ -154,13 +176,17 @@ class FromStandard(Incoming):
     def handshake(self) -> Response | None:
         if not (challenge := self._request.headers.get("webhook-challenge")):
             return None
-        # The library has this only from 1.4 on, and applications pin older releases.
+        # The standardwebhooks package implements this only from 1.4 on, and applications pin older releases.
         key = hmac.digest(standard_key(self._secret), b"wev-v1", "sha256")
         proof = "v1," + base64.b64encode(hmac.digest(key, challenge.encode(), "sha256")).decode()
         return Response(status_code=204, headers={"webhook-challenge-response": proof})
 
     async def signed_body(self) -> bytes:
-        """The library's `verify` needs the whole body in memory, and looks at no signature with a wrong time."""
+        """Verify the Standard Webhooks signature, and return the raw body.
+
+        This does not use `verify` from the standardwebhooks package, which needs the whole body in memory, and does not
+        check the signature if the timestamp is out of range.
+        """
         if not all(self._signing.values()):
             await read_body(self._request, self._bytes_max)
             names = ", ".join(STANDARD_HEADERS)
@@ -171,7 +197,9 @@ class FromStandard(Incoming):
         data = await self._read_into(signature)
         expected = b"v1," + base64.b64encode(signature.digest())
         claimed = self._signing["webhook-signature"]
-        if signed_at is None or not any(hmac.compare_digest(one, expected) for one in claimed.encode().split()):
+        if signed_at is None or not any(
+            hmac.compare_digest(candidate, expected) for candidate in claimed.encode().split()
+        ):
             self._check_size(data)
             remedy = "Sign with the secret of this webhook, and the time in seconds since 1970."
             raise Problem(401, f"No matching signature found. {remedy}")
@@ -186,11 +214,12 @@ class FromStandard(Incoming):
         is_mcp = MCP_HEADER in self._request.headers and isinstance(body, dict)
         if name == "verification" and _text(body, "challenge") and (is_mcp or len(body) == 2):
             return Answer({"challenge": body["challenge"]})
-        is_control = is_mcp and name is not None  # Such as `gap`: the subscriber must get it whole.
+        # A control event, such as `gap`, must reach the subscriber with all its fields.
+        is_control = is_mcp and name is not None
         if is_mcp:
             name = name or _text(body, "name")
             fields = (*fields, "eventId", "cursor") if fields and not is_control else ()
-            content = body | {"cursor": None}  # It can move on between two attempts at one event.
+            content = body | {"cursor": None}  # The cursor can change between two deliveries of the same event.
         if not is_control and not takes_event(self.webhook, name):
             return _ignored()
         delivery_id = checked_text(self.delivery_id, self.id_header)
@@ -199,7 +228,10 @@ class FromStandard(Incoming):
 
 
 class FromStripe(Incoming):
-    """Stripe signs a time and the body, and only the body has the id and the name of the event."""
+    """A webhook request from Stripe.
+
+    Stripe signs a timestamp and the body. The event's id and name are in the body, not in headers.
+    """
 
     signature_headers = (STRIPE_HEADER,)
 
@@ -207,7 +239,10 @@ class FromStripe(Incoming):
         return STRIPE_HEADER in self._request.headers
 
     async def signed_body(self) -> bytes:
-        """The header is like `t=1700000000,v1=…`, with one `v1` for each active secret. Other schemes do not count."""
+        """Verify the Stripe signature, and return the raw body.
+
+        The header has the form `t=1700000000,v1=…`, with one `v1` for each active secret. Other schemes are ignored.
+        """
         items = [item.strip().partition("=") for item in self._request.headers.get(STRIPE_HEADER, "").split(",")]
         signed_at = _seconds(next((value for name, _, value in items if name == "t"), ""))
         now = time.time()
@@ -220,7 +255,8 @@ class FromStripe(Incoming):
             remedy = "Give the webhook the signing secret that Stripe shows for this endpoint."
             raise self._wrong_signature(f"{STRIPE_HEADER} is missing or wrong. {remedy}")
         self._check_time(signed_at, now)
-        with suppress(Problem):  # A refusal needs the id even if it comes before `event`, as in an outage.
+        # Read the id now: a refusal needs it even if `event` is never called, as during an outage.
+        with suppress(Problem):
             if is_text_key(event_id := _text(parse_json(data), "id")):
                 self.delivery_id = event_id
         return data
@@ -230,7 +266,7 @@ class FromStripe(Incoming):
         body = parse_json(data)
         if not takes_event(self.webhook, name := _text(body, "type")):
             return _ignored()
-        # The id alone marks a duplicate: it is signed, and `pending_webhooks` can differ between two attempts.
+        # Detect duplicates by the signed id alone, because `pending_webhooks` can differ between two attempts.
         delivery_id = checked_text(self.delivery_id, "id")
         return Event(delivery_id, name, body, f"id/{delivery_id}", self.webhook.fields)
 

@@ -1,4 +1,4 @@
-"""The route of webhooks. A signature says who sends a request, and no token counts here."""
+"""The route that receives webhooks. Requests are authenticated by their signature, and tokens are ignored."""
 
 from __future__ import annotations
 
@@ -19,32 +19,32 @@ from recovery.repositories.access.webhooks import REFUSALS_MAX, REPLAYS_SHARE
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, logger
 
 BODY_FACTOR: Final = 4
-"""How much larger than a payload a body may be: form encoding can triple it."""
+"""The size limit of a body, as a multiple of the payload limit. Form encoding can triple a payload's size."""
 LESS: Final = "Use the webhook's --field option to keep only part of each body."
 TOO_NEW: Final = "The webhook %r needs a newer release, so a delivery was not stored. Upgrade this service."
 UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirming its signature: %s"
 
 
 class Refusal(NamedTuple):
-    """Why a signed delivery is not stored."""
+    """The reason why a delivery with a valid signature was not stored."""
 
     problem: Problem
     may_be_replay: bool
 
 
 class WebhookApi:
-    """Stores signed deliveries, and records those that it has to refuse."""
+    """The webhook endpoint. It stores deliveries with a valid signature, or records why they were refused."""
 
     def __init__(self, service: Service) -> None:
         self._call = service.call
         self._runtime = service.runtime
-        self._last_read: dict[str, Webhook] = {}
-        """With these, signatures are checked while the database is away."""
+        self._cached_webhooks: dict[str, Webhook] = {}
+        """A cache of webhooks by name, used to verify signatures while the database is unavailable."""
         self._unrecorded: dict[tuple[str, str], Refusal] = {}
         self._recording: asyncio.Task[None] | None = None
 
     def route(self) -> Route:
-        """Return the route."""
+        """Return the Starlette route that receives all webhooks."""
         return Route(PATH_PREFIX + "{name}", answering_errors(self._answer), methods=["POST"])
 
     async def _answer(self, request: Request) -> Response:
@@ -53,9 +53,9 @@ class WebhookApi:
         try:
             webhook = await self._find(name)
         except NO_ANSWER as error:
-            if name not in self._last_read:
+            if name not in self._cached_webhooks:
                 raise
-            webhook = self._last_read[name]
+            webhook = self._cached_webhooks[name]
             outage = error
         if webhook.kind not in KINDS:
             logger.warning(TOO_NEW, name)
@@ -66,33 +66,38 @@ class WebhookApi:
         try:
             data = await incoming.signed_body()
         except Problem as refusal:
-            if incoming.looks_like_delivery():  # Anybody can send this, so it stays out of the database.
+            # Only log this. Anybody can send an unsigned request, so it must not be stored in the database.
+            if incoming.looks_like_delivery():
                 logger.warning(UNCONFIRMED, name, incoming.delivery_id, refusal.detail)
-            raise outage or refusal from None  # The secret may have changed.
+            raise outage or refusal from None  # During an outage, the cached secret may be out of date.
         try:
             if outage:
                 raise outage
             return await self._call(self._store, incoming, data)
         except (Problem, RecoveryError) as error:
             problem = problem_of(error)
-            if isinstance(error, RateLimited):  # The record is read later, when the seconds to wait no longer hold.
+            # Leave out the retry delay, which is out of date when the record is read.
+            if isinstance(error, RateLimited):
                 problem = Problem(problem.status, f"The rate of {error.rate} was used up.")
-            await self._refused(name, incoming.delivery_id, Refusal(problem, incoming.untimely is not None))
+            await self._record_refusal(
+                name, incoming.delivery_id, Refusal(problem, incoming.timestamp_error is not None)
+            )
             raise
 
     async def _find(self, name: str) -> Webhook:
         webhook = await self._call(self._runtime.find_webhook, name) if NAME.fullmatch(name) else None
         if webhook is None:
-            self._last_read.pop(name, None)
+            self._cached_webhooks.pop(name, None)
             raise Problem(404, "There is no such webhook. `recovery webhook list` shows the paths.")
-        self._last_read[name] = webhook
+        self._cached_webhooks[name] = webhook
         return webhook
 
     def _store(self, incoming: Incoming, data: bytes) -> Response:
-        if incoming.untimely is not None:
-            if _gives_no_task(incoming, data):  # Nothing is lost, and no redelivery would end its record.
-                return incoming.untimely.response()
-            raise incoming.untimely
+        if incoming.timestamp_error is not None:
+            # Do not record a refusal: no task is lost, and a redelivery would never clear the record.
+            if _creates_no_task(incoming, data):
+                return incoming.timestamp_error.response()
+            raise incoming.timestamp_error
         try:
             event = incoming.event(data)
             if isinstance(event, Response):
@@ -108,8 +113,8 @@ class WebhookApi:
             raise
         return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 
-    async def _refused(self, name: str, delivery_id: str, refusal: Refusal) -> None:
-        """Record a refusal: now, or when the database answers again."""
+    async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
+        """Record that a delivery was refused. If the database is unavailable, keep trying in the background."""
         if refusal.problem.status != 503 and await self._record(name, delivery_id, refusal):
             return
         logger.warning("The webhook %r refused the delivery %.130r: %s", name, delivery_id, refusal.problem.detail)
@@ -131,7 +136,8 @@ class WebhookApi:
 
     async def _record(self, name: str, delivery_id: str, refusal: Refusal) -> bool:
         problem = refusal.problem
-        may_be_stored = problem.status in (429, 503)  # By a repeat in the meantime, or despite a lost COMMIT.
+        # A redelivery may have stored it in the meantime, or a COMMIT with an unknown outcome may have succeeded.
+        may_be_stored = problem.status in (429, 503)
         options = {"unless_stored": may_be_stored, "may_be_replay": refusal.may_be_replay}
         try:
             await self._call(self._runtime.note_refusal, name, delivery_id, problem.detail, **options)
@@ -140,8 +146,8 @@ class WebhookApi:
         return True
 
 
-def _gives_no_task(incoming: Incoming, data: bytes) -> bool:
-    """Whether a delivery is one that the webhook answers without storing it."""
+def _creates_no_task(incoming: Incoming, data: bytes) -> bool:
+    """Return whether the webhook would respond to a delivery without storing it, as it does for an ignored event."""
     try:
         return isinstance(incoming.event(data), Response)
     except (Problem, InvalidEnvelope, RecursionError):

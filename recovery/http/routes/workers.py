@@ -1,4 +1,4 @@
-"""What a worker reports about itself, and what it learns about its token and the service."""
+"""Routes with which a worker sends heartbeats, reports its exit, and reads its rights and the service's limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-// htmx replaces #live every two seconds. This keeps that from disturbing whoever reads or types.
+// htmx replaces #live every two seconds. This script keeps the refresh from disturbing a user who reads or types.
 const CLOSED_UPDATES = 8;
 let isPressed = false;
 let scrolled = [];
@@ -12,7 +12,7 @@ function isInUse(live) {
   return isPressed || live.querySelector("details[open]") || (!selection.isCollapsed && live.contains(selection.anchorNode));
 }
 
-// A closed question keeps its place while an open one follows, whose "yes" could otherwise move under a finger.
+// A closed question stays in place while an open one is below it, so that no "yes" button moves under the user's finger.
 function updateQuestions(fresh) {
   const section = document.getElementById("questions");
   if (!section) return;
@@ -26,7 +26,7 @@ function updateQuestions(fresh) {
   while (isStale(section.lastElementChild)) section.lastElementChild.remove();
   for (const card of fresh.querySelectorAll(".question")) {
     if (document.getElementById(card.id) || section.children.length >= (section.dataset.cardsMax ?? Infinity)) continue;
-    card.classList.add("new"); // It ignores a tap that was aimed at what it pushes aside.
+    card.classList.add("new"); // A new card briefly ignores taps, which were aimed at the content it displaced.
     setTimeout(() => card.classList.remove("new"), 700);
     section.append(card);
   }

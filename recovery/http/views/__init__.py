@@ -1,1 +1,1 @@
-"""The parts of the page for people. `recovery.http.page` has its routes."""
+"""The views of the web interface. Their routes are in `recovery.http.page`."""

@@ -1,6 +1,7 @@
-"""Retry, close or cancel all tasks of a filter: a confirmation, then one batch per request, which shows the progress.
+"""Views that retry, close or cancel all tasks that match a filter.
 
-The form carries all state, so any process of the service can take the next batch.
+The user first confirms the action. Each following request then processes one batch and shows the progress. All state is
+kept in the form, so any process of the service can handle the next batch.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ ACTION_STATES: Final[dict[str, tuple[str | None, ...]]] = {
     "close": (*TASK_BAD_ENDS, CANCELLED),
     "cancel": (None, OPEN, *TASK_OPEN, RETRYING),
 }
-"""The states that the filter of each action may name."""
+"""The task states by which the list may be filtered for each bulk action. None means no state filter."""
 EXAMPLES_MAX: Final = 5
 WARNED_MAX: Final = 100
 ID_CHARACTERS: Final = 12
@@ -43,42 +44,47 @@ CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (ID_CHARACTERS + 1)
 
 
 async def confirm(site: Site, request: Request, access: Access) -> Response:
-    """Say how many tasks fit. The form fixes the filter's times, so that later tasks are left alone."""
+    """Show the confirmation page for a bulk action, with the number of matching tasks.
+
+    The form stores the filter with absolute times and the current time as a cutoff, so later tasks are not affected.
+    """
     texts = filter_texts(request)
-    action, wanted = _checked(request, TaskFilter.from_texts(texts), access)
+    action, wanted = _checked_action(request, TaskFilter.from_texts(texts), access)
     now = math.nextafter(await site.read(database_time), math.inf)
     bound = "until" if action == "cancel" else "ended_until"
     wanted = replace(wanted, **{bound: min(wanted.arguments().get(bound, now), now)})
-    tasks = islice(_chosen(site.service.queue, action, wanted, access), COUNTED_MAX + 1)
+    tasks = islice(_matching_tasks(site.service.queue, action, wanted, access), COUNTED_MAX + 1)
     examples = await site.service.call(lambda: list(islice(tasks, EXAMPLES_MAX)))
     names = await site.service.call(lambda: {task.task_id: label(task) for task in chain(examples, tasks)})
     values: dict[str, Any] = {"action": action, "wanted": texts, "criteria": CRITERIA, "examples": examples}
     values |= {"fields": wanted.arguments() | {"total": len(names)}, "counted_max": COUNTED_MAX}
     task_ids = list(names)[:COUNTED_MAX]
-    if action == "cancel":  # An open task can come to fit the filter, even by the cancellation of another one.
+    # Remember the confirmed ids. An open task can start to match the filter later, for example because another task is
+    # cancelled.
+    if action == "cancel":
         values["fields"]["confirmed"] = "-".join(task_id[:ID_CHARACTERS] for task_id in task_ids)
     warnings = await site.service.call(site.service.queue.retry_warnings, task_ids if action == "retry" else ())
-    alike: dict[tuple[str, ...], list[str]] = {}
+    ids_by_warnings: dict[tuple[str, ...], list[str]] = {}
     for task_id, lines in warnings.items():
-        alike.setdefault(tuple(lines), []).append(task_id)
-    values["warned"] = [(ids, names[ids[0]], lines) for lines, ids in islice(alike.items(), WARNED_MAX)]
-    values["more_warned"] = sum(map(len, islice(alike.values(), WARNED_MAX, None)))
+        ids_by_warnings.setdefault(tuple(lines), []).append(task_id)
+    values["warned"] = [(ids, names[ids[0]], lines) for lines, ids in islice(ids_by_warnings.items(), WARNED_MAX)]
+    values["more_warned"] = sum(map(len, islice(ids_by_warnings.values(), WARNED_MAX, None)))
     return await site.render("confirm", request, access, **values, **await site.details(examples, access))
 
 
 async def act(site: Site, request: Request, access: Access) -> Response:
-    """Retry, close or cancel the next batch."""
+    """Retry, close or cancel the next batch of tasks, and show the progress."""
     call = site.service.call
     queue = site.service.queue
     fields: dict[str, Any] = await checked_form(request, CONFIRMED_BYTES_MAX)
-    action, wanted = _checked(request, TaskFilter.from_texts(fields, number_of), access)
+    action, wanted = _checked_action(request, TaskFilter.from_texts(fields, number_of), access)
     fields |= {name: _count(fields, name) for name in ("total", "changed", "refused")}
     after = await site.service.find_visible(fields["after"], access) if "after" in fields else None
-    is_rated = action == "retry" and access.rate is not None
-    size = min(RETRY_BATCH, parse_rate(access.rate).messages) if is_rated else RETRY_BATCH
+    has_rate_limit = action == "retry" and access.rate is not None
+    size = min(RETRY_BATCH, parse_rate(access.rate).messages) if has_rate_limit else RETRY_BATCH
     confirmed = set(fields.get("confirmed", "").split("-"))
-    fitting = (task.task_id for task in _chosen(queue, action, wanted, access, after))
-    chosen = (task_id for task_id in fitting if action != "cancel" or task_id[:ID_CHARACTERS] in confirmed)
+    matching_ids = (task.task_id for task in _matching_tasks(queue, action, wanted, access, after))
+    chosen = (task_id for task_id in matching_ids if action != "cancel" or task_id[:ID_CHARACTERS] in confirmed)
     task_ids = await call(lambda: list(islice(chosen, size + 1)))
     has_more = len(task_ids) > size
     is_held = False
@@ -92,7 +98,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Retry, close or cancel a batch, and note the outcome in the fields of the next form."""
+    """Retry, close or cancel a batch of tasks, and update the counts and the cursor in `fields` for the next form."""
     call = site.service.call
     queue = site.service.queue
     by = actor(access)
@@ -111,7 +117,10 @@ async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str
 
 
 def _retry(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> list[RecoveryError]:
-    """Return the errors. One task that needs an operator must not stop the others."""
+    """Retry a batch of tasks, and return the errors for those that were refused.
+
+    A task that only an operator may retry does not stop the other tasks from being retried.
+    """
     refused: dict[str, RecoveryError] = {}
     if isinstance(by, AuthContext):
         plans = database_runtime(queue).retry_plans(task_ids).items()
@@ -130,7 +139,7 @@ def _close(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> lis
     return errors
 
 
-def _checked(request: Request, wanted: TaskFilter, access: Access) -> tuple[str, TaskFilter]:
+def _checked_action(request: Request, wanted: TaskFilter, access: Access) -> tuple[str, TaskFilter]:
     action = request.path_params["action"]
     own = own_filter(wanted, access)
     if action not in ACTION_STATES or own is None or (action == "close" and not access.operates):
@@ -141,8 +150,10 @@ def _checked(request: Request, wanted: TaskFilter, access: Access) -> tuple[str,
     return action, own
 
 
-def _chosen(queue: Queue, action: str, wanted: TaskFilter, access: Access, after: Task | None = None) -> Iterator[Task]:
-    if action == "cancel":  # Cancelled tasks leave the filter, so each batch starts from the top.
+def _matching_tasks(
+    queue: Queue, action: str, wanted: TaskFilter, access: Access, after: Task | None = None
+) -> Iterator[Task]:
+    if action == "cancel":  # Cancelled tasks no longer match the filter, so each batch starts from the beginning.
         return to_cancel(queue, wanted)
     return (task for task in to_retry(queue, wanted, after, newest=False) if can_retry(task, access))
 

@@ -1,4 +1,4 @@
-"""The chart and the workload of the overview: periods, scales, and how often they are counted."""
+"""Computes, scales and caches the activity chart and the workload figures for the overview page."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from recovery.operations.activity import Activity, activity
 
 R = TypeVar("R")
 PERIODS: Final = {"hour": (60, 60), "day": (1_800, 48)}
-"""The seconds of one bar, and the number of bars."""
-KEEP_FACTOR: Final = 100
-"""A chart is kept this many times as long as it took to count, however many people watch."""
-KEEP_SECONDS_MAX: Final = 30.0
+"""The duration of one bar in seconds, and the number of bars, for each period that the chart can show."""
+CACHE_FACTOR: Final = 100
+"""A result is cached for this many times as long as its query took. This limits the load from many viewers."""
+CACHE_SECONDS_MAX: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """What the template draws. `tasks_top` and `wait_top` are the values at the top of the two plots."""
+    """The data for the chart template. `tasks_top` and `wait_top` are the maximums of the two plots' y-axes."""
 
     period: str
     activity: Activity
@@ -34,31 +34,31 @@ class Chart:
 
 
 class Charts:
-    """The latest chart of each period, and the latest workload."""
+    """A cache for the chart of each period, and for the workload figures."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
         self._lock = asyncio.Lock()
-        self._kept: dict[str, tuple[float, Any]] = {}
+        self._cache: dict[str, tuple[float, Any]] = {}
 
     async def get(self, period: str) -> Chart:
         """Return the chart of the last hour or day."""
         one_of(list(PERIODS)).check(period, "period")
-        return _scaled(period, await self._latest(period, lambda: self._site.read(activity, *PERIODS[period])))
+        return _scaled(period, await self._cached(period, lambda: self._site.read(activity, *PERIODS[period])))
 
     async def workload(self) -> Workload:
-        """Return the rates of the queues, and the figures of the functions."""
+        """Return the workload: the task rates of each queue, and the statistics of each task function."""
         service = self._site.service
-        return await self._latest("workload", lambda: service.call(service.queue.workload))
+        return await self._cached("workload", lambda: service.call(service.queue.workload))
 
-    async def _latest(self, name: str, count: Callable[[], Awaitable[R]]) -> R:
+    async def _cached(self, name: str, count: Callable[[], Awaitable[R]]) -> R:
         async with self._lock:
             began_at = time.monotonic()
-            if name not in self._kept or self._kept[name][0] <= began_at:
+            if name not in self._cache or self._cache[name][0] <= began_at:
                 counted = await count()
-                keep_seconds = min(KEEP_FACTOR * (time.monotonic() - began_at), KEEP_SECONDS_MAX)
-                self._kept[name] = began_at + keep_seconds, counted
-            latest: R = self._kept[name][1]
+                cache_seconds = min(CACHE_FACTOR * (time.monotonic() - began_at), CACHE_SECONDS_MAX)
+                self._cache[name] = began_at + cache_seconds, counted
+            latest: R = self._cache[name][1]
             return latest
 
 

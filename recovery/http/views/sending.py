@@ -1,4 +1,4 @@
-"""The form that sends a task."""
+"""Views for the form with which a user sends a new task."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from recovery.model.messages import DEFAULT_QUEUE, Access, AuthContext
 
 
 async def show(site: Site, request: Request, access: Access) -> Response:
-    """Show an empty form."""
+    """Show the empty form for sending a task."""
     queues = list(access.sends_to)
     if access.token_id in site.linked:
         workers = await site.service.call(site.service.queue.workers)
@@ -32,11 +32,11 @@ async def show(site: Site, request: Request, access: Access) -> Response:
 
 
 async def send(site: Site, request: Request, access: Access) -> Response:
-    """Store the message, or show the form again with what was typed."""
+    """Send the task from the submitted form. If that fails, show the form again with the error and the user's input."""
     fields = await checked_form(request, BODY_BYTES_MAX)
     any_queue = access.token_id in site.linked
     to = fields.get("to", "")
-    # The same form with the same content is a duplicate. After Back and an edit, it is a new task.
+    # Submitting the same form twice is a duplicate. If the user goes back and edits it, it is a new task.
     message_id = fields.get("message_id") or content_hash(json.dumps(fields, sort_keys=True))[:24]
     try:
         message = {"to": to, "message_id": message_id, "payload": _payload(fields)}

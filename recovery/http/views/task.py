@@ -1,4 +1,4 @@
-"""The page of one task, and its buttons."""
+"""Views for a task's detail page, and for the actions of its buttons."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CHAIN_MAX: Final = 1_000
 
 
 async def show(site: Site, request: Request, access: Access) -> Response:
-    """Tell the story of a task, and draw its request."""
+    """Show a task's detail page, with its history and the tree of all tasks in its request."""
     service = site.service
     story = await service.explain(await service.find_visible(request.path_params["task"], access), access)
     task = story.task
@@ -33,7 +33,8 @@ async def show(site: Site, request: Request, access: Access) -> Response:
     chain = [part for member in stored if (part := visible_part(member, access))] or [task]
     is_own = access.operates or task.sender == access.name
     is_spent = story.cost is not None and story.cost.is_spent
-    # An answer leads to the page of its question, where a second tap must not meet another one.
+    # After answering, the user lands on the question's page. Show no other question there, so that a double tap cannot
+    # answer it by accident.
     candidates = [task] if task.is_question else chain
     values: dict[str, Any] = {
         "task": task,
@@ -57,18 +58,24 @@ async def show(site: Site, request: Request, access: Access) -> Response:
 
 
 def can_retry(task: Task, access: Access) -> bool:
-    """Whether to offer a retry to the task's sender or an operator. A call is retried through its caller."""
+    """Return whether to offer the task's sender or an operator a retry.
+
+    A task that another task called gets no retry of its own, because it is retried through its caller.
+    """
     has_right = access.operates or (task.state != HOP_LIMIT and task.queue in access.sends_to)
     return has_right and task.state in TASK_ENDED and task.state != DONE and not (task.retried_as or task.caller)
 
 
 def can_resolve(task: Task) -> bool:
-    """Whether to offer an operator to settle a task. For a call, `Queue.resolve` decides."""
+    """Return whether to offer an operator the form for resolving a task.
+
+    For a task that another task called, `Queue.resolve` may still refuse.
+    """
     return task.reason is not None and not (task.retried_as or task.is_question)
 
 
 async def act(site: Site, request: Request, access: Access) -> Response:
-    """Do what a button says."""
+    """Perform the action of the button that was pressed on a task's page, and redirect to the affected task."""
     call = site.service.call
     queue = site.service.queue
     task = await site.service.find_visible(request.path_params["task"], access)
@@ -102,7 +109,10 @@ def _result_of(fields: dict[str, str]) -> Any:
 
 
 async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access) -> None:
-    """A button sends the number of its choice, because a browser changes some characters of a text."""
+    """Answer a question from the submitted form. Submitting the same answer twice is not an error.
+
+    A button submits the index of its choice instead of the text, because browsers alter some characters in form values.
+    """
     choices = task.payload.get("choices") if isinstance(task.payload, dict) else None
     numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}
     answer = numbered.get(fields["choice"]) if "choice" in fields else fields.get("answer")
@@ -113,5 +123,6 @@ async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access
         await site.service.answer(task, answer, access, comment)
     except WrongState:
         story = await site.service.explain(task, access)
-        if story.task.result != answer or comment not in (None, story.comment):  # Else a second tap.
+        # An identical answer is only a double tap.
+        if story.task.result != answer or comment not in (None, story.comment):
             raise

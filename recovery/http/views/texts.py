@@ -1,4 +1,4 @@
-"""How values are written on the page."""
+"""Template filters that format values for the web interface."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from recovery.model.states import OPEN, PENDING, RETRYING, TASK_BAD_ENDS
 
 ADDRESS: Final = re.compile(r"(?<!\w)https://[\w.~:/?#\[\]@!$&()*+,;=%-]+")
 PLAIN_ADDRESS: Final = re.compile(r"https://(?P<host>[A-Za-z0-9.-]+)(?P<rest>(:[0-9]{1,5})?([/?#].*)?)")
-"""Its host is what it seems: there is no user name before it, and no letter that only looks like a Latin one."""
+"""Matches a URL whose host cannot be disguised: it has no user name before the host, and only ASCII in the host."""
 LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener noreferrer">https://<b>{1}</b>{2}</a>')
 
 
 def list_of(concern: Concern) -> str | None:
-    """Return the address of the list with the tasks of a concern. Replies have none."""
+    """Return the URL of the task list for a concern on the overview page, or None if it has no list, as for replies."""
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
@@ -33,19 +33,22 @@ def list_of(concern: Concern) -> str | None:
 
 
 def filter_of(group: FailureGroup, state: str) -> str:
-    """Return the query that selects the tasks of a group."""
+    """Return the query string that filters the task list to the tasks of a failure group."""
     since = None if state == RETRYING else f"{BAD_END_HOURS}h"
     criteria = {"state": state, "ended_since": since, "function": group.function, "queue": group.queue}
     return urlencode({name: value for name, value in criteria.items() if value} | {"cause": group.cause})
 
 
 def printable(value: object) -> object:
-    """Return a value of a template as it may be shown. Markup consists of values that have passed here."""
+    """Escape the unprintable characters in a template value.
+
+    Markup is returned unchanged, because the values that it was built from have already been escaped.
+    """
     return harmless(value) if isinstance(value, str) and not hasattr(value, "__html__") else value
 
 
 def with_links(text: str) -> Markup:
-    """Return a text in which each https:// address is a link. That shows the whole address, with its host in bold."""
+    """Return a text as HTML in which each https:// URL is a link. A link shows the full URL, with the host in bold."""
     text = harmless(text)
     parts = []
     end = 0
@@ -57,25 +60,25 @@ def with_links(text: str) -> Markup:
 
 
 def _without_punctuation(address: str) -> str:
-    """Leave out what belongs to the sentence around an address."""
+    """Strip trailing punctuation that belongs to the surrounding sentence and not to the URL."""
     return address.rstrip(".,:;!?*" + "".join(pair[1] for pair in ("()", "[]") if pair[0] not in address))
 
 
 def is_long(question: Task) -> bool:
-    """Whether a question would take too much of the overview."""
+    """Return whether a question is too long to show in full on the overview page."""
     text = question.payload["question"]
     choices = question.payload["choices"]
     return len(text) + sum(map(len, choices)) > 400 or text.count("\n") > 5 or len(choices) > 6
 
 
 def at(seconds: float) -> str:
-    """Return a time of the service's time zone."""
+    """Format a timestamp in the service's time zone. The date is left out if it is today."""
     is_today = time.localtime(seconds)[:3] == time.localtime()[:3]
     return time.strftime("%H:%M:%S" if is_today else "%Y-%m-%d %H:%M", time.localtime(seconds))
 
 
 def prose_and_json(value: Any, key: str) -> tuple[str, str]:
-    """Split a payload or result into the text under `key`, which people read, and the rest as JSON."""
+    """Split a payload or result for display: return the readable text under `key`, and the remaining fields as JSON."""
     prose = ""
     value = masked(value)
     if isinstance(value, str) and value:

@@ -1,4 +1,4 @@
-"""A request as a tree on a time axis."""
+"""Lays out the tasks of a request as a tree, with a bar for each task on a shared time axis."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ BAR_PERCENT_MIN: Final = 0.8
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One task. `life` and `work`, which is its last attempt, have their start and width in percent of the axis."""
+    """The row of one task in the tree.
+
+    `life` is the bar for the task's whole lifetime, and `work` is the bar for its last attempt. Each bar is a pair of
+    start and width, in percent of the time axis.
+    """
 
     task: Task
     depth: int
@@ -27,7 +31,7 @@ class Branch:
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """The tasks of a request, each below its parent, and the length of the axis."""
+    """The rows of a request's tasks, with children after their parent, and the request's total duration and cost."""
 
     branches: list[Branch]
     seconds: float
@@ -35,7 +39,7 @@ class Tree:
 
 
 def tree_of(chain: Sequence[Task], now: float) -> Tree:
-    """Lay out one or more tasks of a chain."""
+    """Build the tree for the tasks of one request. `chain` must not be empty."""
     start = min(task.received_at for task in chain)
     seconds = max(max(task.ended_at or now for task in chain) - start, 0.001)
 
