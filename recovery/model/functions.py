@@ -257,7 +257,8 @@ class TaskFunction(Generic[C, P, R]):
 
     @cached_property
     def _signature(self) -> inspect.Signature:
-        signature = with_unpacked_keywords(signature_of(self.function), self.function)
+        signature = signature_of(self.function)
+        signature = with_unpacked_keywords(signature, self.function, allows_unknown_type=self._passes_mismatches)
         return signature.replace(parameters=list(signature.parameters.values())[self._filled_count :])
 
     @cached_property
@@ -383,11 +384,11 @@ class TaskFunction(Generic[C, P, R]):
             )
             remedy = "If it was removed, add it again."
             raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
-        for dropped in () if value is plain else dropped_fields(plain, value):
-            if self._passes_mismatches and isinstance(value, dict):  # Its TypedDict lacks a key.
+        for dropped, item, owner in () if value is plain else dropped_fields(plain, value):
+            if self._passes_mismatches and isinstance(owner, dict):  # Its TypedDict does not declare this key.
                 self._warn_of_mismatch(name)
-                return plain
-            if (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
+                owner[dropped] = item
+            elif is_field_name(dropped) and (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
                 self._warned.add((name, dropped))
                 logger.warning(DROPPED_FIELD, name, self.name, dropped)
         return value

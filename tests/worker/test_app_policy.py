@@ -3,9 +3,11 @@
 import json
 import logging
 from contextvars import ContextVar
+from decimal import Decimal
 
 import pytest
 from typer.testing import CliRunner
+from typing_extensions import TypedDict
 
 from recovery import App, Finish, InvalidEnvelope, ManualClock, Message, Misconfigured, Queue, TaskLogFilter
 from recovery.cli.app import app as command_line
@@ -188,11 +190,40 @@ def test_4_36_with_warn_a_json_value_that_does_not_fit_is_passed_on(queue, caplo
             function.message(width)
 
 
+class Line(TypedDict):
+    price: Decimal
+
+
+def test_4_36_with_warn_a_typed_dict_is_converted_and_keeps_undeclared_keys(queue):
+    app = App(check_arguments="warn")
+
+    @app.task(name="bill")
+    def bill(first: Line, others: list[Line]):
+        return [[str(line["price"] * 3), line["x-note"]] for line in (first, *others)]
+
+    line = {"price": "25", "x-note": "new"}
+    task_id = queue.send("default", {"recovery:function": "bill", "first": line, "others": [line]}).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == [["75", "new"]] * 2
+
+
+def test_a_group_of_retries_is_not_permanent(queue):
+    app = App(defaults={"permanent": Exception})
+
+    @app.task
+    def fetch():
+        raise ExceptionGroup("children", [Retry(), Retry()])
+
+    task_id = queue.send(fetch.message()).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).state == "pending"
+
+
 def test_4_36_with_warn_an_unknown_type_counts_as_no_annotation(queue):
     app = App(check_arguments="warn")
 
     @app.task
-    def greet(user: "OnlyForTypeCheckers"):  # noqa: F821
+    def greet(user: "OnlyForTypeCheckers", **options: "OnlyForTypeCheckers"):  # noqa: F821
         return user
 
     task_id = queue.send(greet.message("ann")).task_id

@@ -154,7 +154,7 @@ DEMANDS: Final = objects_field(routes.named("Demand", fields_schema(DEMAND_FIELD
 COSTS: Final = objects_field(routes.named("RunCost", fields_schema(COST_FIELDS)), _read_cost, UPDATES_MAX)
 ISOLATED: Final = Field(list_of(KEY), _read_queues).described("The queues to search for a task that must run alone.")
 PAUSED: Final = Field(list_of(KEY), _read_queues).described("The queues for which to return `unpauses`.")
-RESUMED: Final = Field(list_of(KEY), _read_queues).described("The queues in which to free what pauses have put off.")
+RESUMED: Final = Field(list_of(KEY), _read_queues).described("The queues whose held tasks to release after a pause.")
 EXCHANGED: Final = routes.named(
     "Exchanged", object_of(schema_of(Exchanged, without="numbers")["properties"] | {"claims": list_of(ref("Claim"))})
 )

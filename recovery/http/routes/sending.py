@@ -60,7 +60,7 @@ def message_schemas(attempts_max: int) -> dict[str, Schema]:
             KEY, "Your own id (an idempotency key). Sending the same message with it again creates no second task."
         ),
         "has_generated_id": described(
-            BOOLEAN, "True if `message_id` is random and no idempotency key. Otherwise `keep` is at least 3 days."
+            BOOLEAN, "True if `message_id` is random, not an idempotency key. If not, `keep` is at least 3 days."
         ),
         "hops": INTEGER | {"minimum": 0} | meaning("hops"),
         "parent": described(

@@ -136,7 +136,9 @@ def evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
         raise Misconfigured(f"The type {name} is unknown. Import it at module level.") from error
 
 
-def with_unpacked_keywords(signature: inspect.Signature, function: Callable[..., Any]) -> inspect.Signature:
+def with_unpacked_keywords(
+    signature: inspect.Signature, function: Callable[..., Any], *, allows_unknown_type: bool
+) -> inspect.Signature:
     """Replace `**keywords: Unpack[SomeTypedDict]` with a parameter for each key. Raises Misconfigured."""
     parameters = list(signature.parameters.values())
     if not parameters or (last := parameters.pop()).kind is not inspect.Parameter.VAR_KEYWORD:
@@ -147,6 +149,8 @@ def with_unpacked_keywords(signature: inspect.Signature, function: Callable[...,
             return signature
         return signature.replace(parameters=parameters + _keys_as_parameters(get_args(annotation)[0]))
     except (Misconfigured, NameError, AttributeError, ValueError) as error:
+        if allows_unknown_type and isinstance(error.__cause__, NameError):
+            return signature
         remedy = "" if isinstance(error, Misconfigured) else _UNPACK_REMEDY
         name = getattr(function, "__name__", "a task function")
         raise Misconfigured(f"The parameter {last.name} of {name}: {error}{remedy}") from error

@@ -10,8 +10,11 @@ from recovery.model.encoding.aliases import attribute_names
 from recovery.model.validation import is_text_key
 
 
-def dropped_fields(plain: Any, value: Any) -> Iterator[str]:
-    """Yield the name of each field of `plain` that is missing from `value`, which was read from it."""
+def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the fields of `plain` that are missing from `value`, which was parsed from it.
+
+    Each item has the field's name, its JSON value, and the object that lacks it.
+    """
     if getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
     if type(plain) is list and isinstance(value, list | tuple):
@@ -23,7 +26,7 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[str]:
         pairs = pairs or [(item, value[key]) for key, item in plain.items()]
     elif isinstance(value, dict) or is_dataclass(value) or hasattr(value, "__pydantic_fields_set__"):
         members = value if isinstance(value, dict) else _attributes(value, plain)
-        yield from (key for key in plain if key not in members and is_field_name(key))
+        yield from [(key, item, value) for key, item in plain.items() if key not in members]
         pairs = [(item, members[key]) for key, item in plain.items() if key in members]
     else:
         return
