@@ -1,1 +1,1 @@
-"""The tables, their migration, transactions, and what differs between the two databases."""
+"""The storage layer: table definitions, migrations, transactions, and the SQLite and PostgreSQL backends."""

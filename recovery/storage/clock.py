@@ -1,4 +1,7 @@
-"""The time: by PostgreSQL's clock, on SQLite by the host's, and in tests by a clock that is set by hand."""
+"""The sources of the current time.
+
+PostgreSQL uses the server's clock, and SQLite uses the host's clock. Tests can replace both with a `ManualClock`.
+"""
 
 from __future__ import annotations
 
@@ -38,14 +41,18 @@ class ManualClock:
 
 
 NOW: Final[sa.ColumnElement[float]] = sa.func.coalesce(sa.bindparam("now", type_=sa.Double()), server_time())
-"""The time in SQL: the parameter `now` if it has a value (SQLite, tests), else the clock of PostgreSQL."""
+"""The current time in SQL: the bound parameter `now` if it is set (SQLite, tests), otherwise PostgreSQL's clock."""
 
 NOW_ONCE: Final[sa.ScalarSelect[float]] = sa.select(NOW.label("now")).scalar_subquery()
-"""The same, read once in a statement: PostgreSQL then uses an index for a comparison with it."""
+"""`NOW`, evaluated once per statement, so that PostgreSQL can use an index to compare a column with it."""
 
 
 def host_time(connection: sa.Connection, clock: ManualClock | None) -> float | None:
-    """Return the parameter `now`: the time by this process, or None where the server's clock counts."""
+    """Return the value for the SQL parameter `now`.
+
+    This is the test clock's time if there is a test clock, and otherwise the host's time on SQLite. On PostgreSQL it is
+    None, so that the statement uses the server's clock.
+    """
     if clock is not None:
         return clock.now
     return time.time() if connection.dialect.name == "sqlite" else None

@@ -1,4 +1,7 @@
-"""Sync and delete files. This uses only the standard library, because the supervisor loads it by itself."""
+"""Helpers that flush files to disk and delete folders.
+
+This module imports only the standard library, because the supervisor loads it without the rest of the package.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +16,10 @@ from pathlib import Path
 
 
 def sync(file: Path) -> None:
-    """Wait until a file and its name are on the disk."""
+    """Flush a file and its directory entry to disk."""
     for path in (file, file.absolute().parent):
         descriptor = os.open(path, os.O_RDONLY)
-        with suppress(OSError):  # Some file systems cannot do this for a folder.
+        with suppress(OSError):  # Some file systems cannot fsync a folder.
             os.fsync(descriptor)
             if sys.platform == "darwin":
                 fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
@@ -24,7 +27,7 @@ def sync(file: Path) -> None:
 
 
 def write_synced(file: Path, text: str) -> None:
-    """Write a file that is either whole or missing, even after a power cut."""
+    """Write a text file atomically and durably, so that even a power cut cannot leave it half written."""
     part = file.with_name(f"{file.name}.part")
     part.write_text(text, encoding="utf-8")
     sync(part)
@@ -33,7 +36,7 @@ def write_synced(file: Path, text: str) -> None:
 
 
 def sync_file_systems(*folders: Path) -> None:
-    """Wait until everything on the file systems of these folders is on the disk, whichever program wrote it."""
+    """Flush the entire file systems that contain these folders to disk, including other programs' writes."""
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
         descriptor = os.open(folder, os.O_RDONLY)
         try:

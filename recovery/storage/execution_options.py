@@ -1,4 +1,4 @@
-"""Keep a caller's execution options from changing how the library's statements run."""
+"""Override the SQLAlchemy execution options of a caller's connection that would break the library's statements."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ PLAIN: Final[dict[str, Any]] = {
     "driver_column_names": False,
     "preserve_rowcount": True,
 }
-"""The options that change a cursor or its result. The others, such as `schema_translate_map`, stay the caller's."""
+"""The values that the library needs for the options that affect cursors and results.
+
+Other options, such as `schema_translate_map`, keep the caller's values.
+"""
 
 
 def set_plain_options(connection: sa.Connection) -> dict[str, Any]:
-    """Override those of the options that the connection has, and return their former values."""
+    """Override every option in `PLAIN` that is set on the connection, and return the previous values."""
     former = {name: value for name, value in connection.get_execution_options().items() if name in PLAIN}
     if former:
         connection.execution_options(**{name: PLAIN[name] for name in former})
@@ -28,7 +31,7 @@ def set_plain_options(connection: sa.Connection) -> dict[str, Any]:
 
 @contextmanager
 def plain_options(connection: sa.Connection) -> Iterator[None]:
-    """Override them while the block runs."""
+    """Override the connection's cursor and result options with the values in `PLAIN` while the block runs."""
     former = set_plain_options(connection)
     try:
         yield

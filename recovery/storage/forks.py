@@ -1,7 +1,7 @@
-"""A forked child leaves the connections, threads and locks of its parent alone (clause 9.5).
+"""Stop a forked child process from using its parent's connections, threads and locks (clause 9.5).
 
-Python tells the child of its own forks. uWSGI forks in C, and tells nobody. So whoever is about to use something that
-may be inherited calls `notice_fork` first.
+Python runs its fork hooks only when Python itself forks. uWSGI forks in C, which skips the hooks. Code must therefore
+call `notice_fork` before it uses anything that may have been inherited from a parent process.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from weakref import WeakSet
 import sqlalchemy as sa
 
 PROCESS: Final = "recovery.process_id"
-"""Where a connection keeps the process that has opened it."""
+"""The key in `connection.info` for the id of the process that opened the connection."""
 
 
 class _ResetAfterFork(Protocol):
@@ -25,41 +25,47 @@ class _ResetAfterFork(Protocol):
 
 _process_id = os.getpid()
 _locks: dict[int, threading.RLock] = {}
-"""By process: a lock of the parent may have been held at the fork."""
-_functions: list[Callable[[], None]] = []
+"""One lock per process id. A child cannot reuse its parent's lock, which may have been held during the fork."""
+_reset_callbacks: list[Callable[[], None]] = []
 _objects: WeakSet[Any] = WeakSet()
 _abandoned: list[object] = []
 
 
 def call_after_fork(reset: Callable[[], None]) -> None:
-    """Call `reset` in every forked child, before it uses a connection. For the state of a module."""
-    _functions.append(reset)
+    """Register a callback that resets module-level state in every forked child, before the child uses a connection."""
+    _reset_callbacks.append(reset)
 
 
 def reset_after_fork(inherited: _ResetAfterFork) -> None:
-    """Call `inherited.reset()` in every forked child, before it uses a connection."""
-    notice_fork()  # A fork that is noticed later would reset this too, while it is in use.
+    """Register an object whose `reset` method is called in every forked child, before the child uses a connection."""
+    notice_fork()  # Otherwise, an earlier fork could be detected later, and reset this object while it is in use.
     _objects.add(inherited)
 
 
 def abandon(inherited: object) -> None:
-    """Keep something of the parent for ever. To close or delete it would end the parent's connections."""
+    """Keep a permanent reference to an object that was inherited from the parent process.
+
+    Closing the object, or letting it be garbage-collected, would close the parent's connections.
+    """
     _abandoned.append(inherited)
 
 
 def has_unnoticed_fork() -> bool:
-    """Whether this is a child that has not yet reset what it has inherited."""
+    """Return whether this process is a forked child that has not yet reset its inherited state."""
     return os.getpid() != _process_id
 
 
 def notice_fork() -> None:
-    """If this is a child that has not yet done so, reset what it has inherited. Its other threads wait for that."""
+    """Run the registered reset callbacks if this process is a forked child that has not run them yet.
+
+    Other threads that call this function block until the reset is complete.
+    """
     global _process_id
     if (process_id := os.getpid()) == _process_id:
         return
     with _locks.setdefault(process_id, threading.RLock()):
         if process_id != _process_id:
-            for reset in _functions:
+            for reset in _reset_callbacks:
                 reset()
             for inherited in list(_objects):
                 inherited.reset()
@@ -67,13 +73,17 @@ def notice_fork() -> None:
 
 
 def on_connect(_driver: Any, record: Any) -> None:
-    """Listens to `connect` on a prepared engine."""
+    """Record which process opened a connection. This is the `connect` event listener of a prepared engine."""
     notice_fork()
     record.info[PROCESS] = _process_id
 
 
 def on_checkout(driver: Any, record: Any, pooled: Any) -> None:
-    """Listens to `checkout` on a prepared engine, which the application may use before it calls the queue."""
+    """Make the pool replace a connection that was inherited from the parent process.
+
+    This is the `checkout` event listener of a prepared engine. It is needed because the application may use the engine
+    after a fork, before any call to the queue has detected the fork.
+    """
     if record.info.get(PROCESS) != os.getpid():
         abandon(driver)
         record.dbapi_connection = pooled.dbapi_connection = None

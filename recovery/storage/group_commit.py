@@ -1,7 +1,7 @@
-"""Calls of several threads share one transaction, and so one COMMIT.
+"""Group commit: concurrent calls from several threads share one transaction, and therefore one COMMIT.
 
-The first caller works at once and alone. Those who call meanwhile wait for it, and then go together. Nobody waits for
-long, because another caller can wait for a lock, and can be interrupted at any moment.
+The first call runs immediately, in its own transaction. Calls that arrive in the meantime wait for it, and then run as
+one batch. Every wait has a timeout, because the thread being waited for may be blocked on a lock or be interrupted.
 """
 
 from __future__ import annotations
@@ -19,13 +19,16 @@ T = TypeVar("T")
 R = TypeVar("R")
 CALLS_MAX: Final = 100
 WAIT_SECONDS: Final = 0.1
-"""How long to wait for the transaction that runs now."""
+"""The longest time that a call waits for the current transaction before it starts a batch itself."""
 TOGETHER_SECONDS: Final = 10.0
-"""How long to wait while another thread makes this call. It always answers, unless it was interrupted just then."""
+"""The longest time that a call waits while another thread runs it in a batch.
+
+That thread always reports back, unless it is interrupted at just the wrong moment.
+"""
 
 
 class _Call(Generic[T, R]):
-    """A call that waits. `answers` stays empty if it has to be made alone."""
+    """A call that is waiting to run in a batch. If `answers` stays empty, the caller must run the call by itself."""
 
     __slots__ = ("_wake", "answers", "is_over", "item", "may_be_stored")
 
@@ -37,36 +40,37 @@ class _Call(Generic[T, R]):
         self._wake: SimpleQueue[None] = SimpleQueue()  # An Event can break if a signal handler raises in `wait`.
 
     def wait(self, seconds: float) -> None:
-        """Wait until somebody calls `wake`, but not longer than this."""
+        """Block until `wake` is called or the timeout expires."""
         with contextlib.suppress(Empty):
             self._wake.get(timeout=seconds)
 
     def wake(self) -> None:
-        """End the wait."""
+        """Wake the thread that is blocked in `wait`."""
         self._wake.put(None)
 
 
 class GroupCommit(Generic[T, R]):
-    """Calls `one(item)` for a single caller, and `many(items)` for several. It must be harmless to repeat a call.
+    """Batches concurrent calls. A single call runs as `one(item)`, and a batch runs as `many(items)`.
 
-    If `many` raises, each caller calls `one`: an error only reaches the call that caused it. If that fails too, and
-    `many` may have stored the call, the error is CommitUnknown.
+    Calls must be idempotent. If `many` raises, each caller retries its own item with `one`, so an error reaches only
+    the caller that caused it. If that retry also fails, and `many` may have committed the item, CommitUnknown is
+    raised.
     """
 
     def __init__(self, one: Callable[[T], R], many: Callable[[Sequence[T]], Sequence[R]]) -> None:
-        self._one = one
-        self._many = many
+        self._run_one = one
+        self._run_many = many
         self.reset()
         reset_after_fork(self)
 
     def reset(self) -> None:
-        """Forget all callers. After a fork, none of them is here."""
+        """Discard all waiting calls. This runs in a forked child, where the calling threads do not exist."""
         self._lock = threading.Lock()
         self._is_busy = False
         self._waiting: list[_Call[T, R]] = []
 
     def __call__(self, item: T) -> R:
-        """Make a call, alone or together with others."""
+        """Process `item`, either alone or in a batch with other threads' items, and return its result."""
         notice_fork()
         call: _Call[T, R] = _Call(item)
         with self._lock:
@@ -76,35 +80,35 @@ class GroupCommit(Generic[T, R]):
                 self._waiting.append(call)
         if is_first:
             try:
-                return self._one(item)
+                return self._run_one(item)
             finally:
                 self._wake_next()
         try:
             call.wait(WAIT_SECONDS)
             if call in self._waiting:
-                self._call_together()
+                self._run_batch()
             elif not call.is_over:
                 call.wait(TOGETHER_SECONDS)
         finally:
             self._forget(call)
-        return call.answers[0] if call.answers else self._call_alone(call)
+        return call.answers[0] if call.answers else self._run_alone(call)
 
-    def _call_alone(self, call: _Call[T, R]) -> R:
+    def _run_alone(self, call: _Call[T, R]) -> R:
         try:
-            return self._one(call.item)
+            return self._run_one(call.item)
         except RecoveryError as error:
             if call.may_be_stored and not settles_doubt(error):
                 raise CommitUnknown from error
             raise
 
     def _wake_next(self) -> None:
-        """Let the caller that has waited longest make the calls of all."""
+        """Wake the thread that has waited longest, so that it runs the next batch."""
         with self._lock:
             self._is_busy = bool(self._waiting)
             if self._waiting:
                 self._waiting[0].wake()
 
-    def _call_together(self) -> None:
+    def _run_batch(self) -> None:
         calls: list[_Call[T, R]] = []
         try:
             with self._lock:
@@ -112,9 +116,9 @@ class GroupCommit(Generic[T, R]):
                 self._waiting = self._waiting[CALLS_MAX:]
                 for call in calls:
                     call.may_be_stored = True
-            for call, answer in zip(calls, self._many([call.item for call in calls]), strict=True):
+            for call, answer in zip(calls, self._run_many([call.item for call in calls]), strict=True):
                 call.answers.append(answer)
-        except Exception as error:  # noqa: BLE001 - each caller finds out by its own call
+        except Exception as error:  # noqa: BLE001 - each caller retries alone, and gets its own error
             for call in calls:
                 call.may_be_stored = isinstance(error, CommitUnknown)
         finally:
@@ -124,7 +128,10 @@ class GroupCommit(Generic[T, R]):
                 call.wake()
 
     def _forget(self, call: _Call[T, R]) -> None:
-        """Leave the callers that wait: this one was interrupted, or there were too many for one transaction."""
+        """Remove a call from the waiting list, if it is still there.
+
+        That happens when its thread was interrupted, or when the batch was full.
+        """
         with self._lock:
             if call in self._waiting:
                 self._waiting.remove(call)

@@ -6,11 +6,14 @@ from typing import Final
 
 
 def lasting_logger(name: str) -> logging.Logger:
-    """Return a logger that stays enabled. By default, `dictConfig` and `fileConfig` disable all that exist already."""
-    named = logging.getLogger(name)
+    """Return a logger that cannot be disabled.
+
+    By default, `logging.config.dictConfig` and `fileConfig` disable every logger that already exists.
+    """
+    named_logger = logging.getLogger(name)
     stays_enabled = property(lambda _: False, lambda _, __: None)
-    named.__class__ = type(type(named).__name__, (type(named),), {"disabled": stays_enabled})
-    return named
+    named_logger.__class__ = type(type(named_logger).__name__, (type(named_logger),), {"disabled": stays_enabled})
+    return named_logger
 
 
 logger: Final = lasting_logger("recovery")
@@ -18,5 +21,5 @@ logger: Final = lasting_logger("recovery")
 
 @cache
 def warn_once(sentence: str) -> None:
-    """Log a warning, once in a process and its forks."""
+    """Log a warning, unless this process, or its parent before a fork, has already logged it."""
     logger.warning("Warning: %s", sentence)

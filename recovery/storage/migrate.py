@@ -1,6 +1,7 @@
-"""Create or upgrade the tables: all or nothing, by any number of processes at once, and in whose transaction.
+"""Create or upgrade the tables, in the library's own transaction or in the application's.
 
-`revisions` runs the revisions. It loads Alembic, and so is imported only when it is needed.
+A migration is atomic, and any number of processes can safely start one at the same time. The revisions themselves are
+run by `upgrades.revisions`, which is imported lazily because it loads Alembic.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ NAME_TAKEN: Final = (
     "PostgreSQL, a schema. Nothing was changed."
 )
 Run = Callable[[sa.Connection], bool]
-"""Runs a command of Alembic, and returns whether the tables should now match their revision."""
+"""A function that runs an Alembic command, and returns whether the resulting tables should be validated."""
 
 
 def migrate(
@@ -59,7 +60,7 @@ def migrate(
     """
     if isinstance(url, sa.Engine | sa.Connection):
         tables = tables_for(backends.backend_of(url), schema, table_prefix)
-        return _upgrade_on(url, tables, _up_to(VERSION, tables, report))
+        return _upgrade_on(url, tables, _upgrade_to(VERSION, tables, report))
     if not isinstance(url, str | sa.URL | None):
         raise Misconfigured(
             "migrate takes a URL, an Engine or a Connection. For a session, give it session.connection(). "
@@ -67,7 +68,7 @@ def migrate(
         )
     parsed = backends.parse_url(url_or_default(url))
     tables = tables_for(backends.backend_of_url(parsed), schema, table_prefix)
-    return upgrade(parsed, tables, _up_to(VERSION, tables, report))
+    return upgrade(parsed, tables, _upgrade_to(VERSION, tables, report))
 
 
 def alembic_upgrade(
@@ -81,10 +82,10 @@ def alembic_upgrade(
     """
     from alembic import op
 
-    _check_form(revision, from_revision)
+    _check_revision_format(revision, from_revision)
     try:
         migration = op.get_context()
-    except (NameError, AttributeError):  # Alembic has not run yet, or not any more.
+    except (NameError, AttributeError):  # No Alembic migration is running.
         raise Misconfigured("Call alembic_upgrade in an Alembic revision. Elsewhere, use recovery.migrate.") from None
     tables = tables_for(backends.backend_of(op.get_bind()), schema, table_prefix)
     if migration.as_sql:
@@ -94,16 +95,16 @@ def alembic_upgrade(
         text = revisions.statements(migration.dialect.name, tables, from_revision, revision, is_transaction)
         migration.impl.static_output(text.rstrip())
     else:
-        _upgrade_on(op.get_bind(), tables, _up_to(revision, tables, log.info))
+        _upgrade_on(op.get_bind(), tables, _upgrade_to(revision, tables, log.info))
 
 
 def migration_sql(
     url: str | sa.URL, *, schema: str | None = None, table_prefix: str = "", from_revision: str | None = None
 ) -> str:
-    """Return the statements that create the tables, or upgrade those of `from_revision`. Connects to nothing."""
+    """Return the SQL that creates the tables, or upgrades them from `from_revision`. No connection is made."""
     from recovery.storage.upgrades import revisions
 
-    _check_form(VERSION, from_revision)
+    _check_revision_format(VERSION, from_revision)
     parsed = backends.parse_url(url)
     tables = tables_for(backends.backend_of_url(parsed), schema, table_prefix)
     return revisions.statements(parsed.get_backend_name(), tables, from_revision, VERSION, is_transaction=True)
@@ -115,7 +116,10 @@ def tables_for(backend: backends.Backend, schema: str | None, table_prefix: str)
 
 
 def upgrade(url: sa.URL, tables: Tables, run: Run) -> str:
-    """Call `run` in a transaction of our own, while no other process upgrades this database. Return the revision."""
+    """Run the migration function `run` on a temporary engine, and return the resulting revision.
+
+    It runs in a new transaction, under a lock that keeps other processes from upgrading the same database.
+    """
     if url.database and Path(url.database).parent == data_folder():
         make_data_folder()
     engine = backends.open_engine(url, create=True, pool_size=1, busy_seconds=WAIT_SECONDS)
@@ -126,19 +130,22 @@ def upgrade(url: sa.URL, tables: Tables, run: Run) -> str:
         return _run_checked(connection, tables, run)
 
     try:
-        with _translated(backend):
+        with _translating_errors(backend):
             backend.prepare_database(engine)
-            return _repeated_while_busy(lambda: Transactions(engine, WAIT_SECONDS).write(work, by_index=False))
+            return _retry_while_busy(lambda: Transactions(engine, WAIT_SECONDS).write(work, by_index=False))
     finally:
         engine.dispose()
 
 
 def _upgrade_on(bind: sa.Engine | sa.Connection, tables: Tables, run: Run) -> str:
-    """The same on the application's engine or connection, whatever its driver."""
-    with _translated(backends.backend_of(bind)), ExitStack() as stack:
+    """Run the migration function `run` on the application's engine or connection, and return the resulting revision.
+
+    This works with any of the supported drivers.
+    """
+    with _translating_errors(backends.backend_of(bind)), ExitStack() as stack:
         connection = stack.enter_context(bind.connect()) if isinstance(bind, sa.Engine) else bind
         stack.enter_context(plain_options(connection))
-        # A tenant's map would move the tables that the revisions build with SQLAlchemy, but not their plain SQL.
+        # A schema_translate_map would apply to the revisions' SQLAlchemy statements, but not to their raw SQL.
         if translations := connection.get_execution_options().get("schema_translate_map"):
             connection.execution_options(schema_translate_map=None)
             stack.callback(connection.execution_options, schema_translate_map=translations)
@@ -150,7 +157,7 @@ def _upgrade_on(bind: sa.Engine | sa.Connection, tables: Tables, run: Run) -> st
 
 @contextmanager
 def _all_or_nothing(connection: sa.Connection) -> Iterator[None]:
-    """Open a savepoint, and before it a transaction, if the driver has begun none."""
+    """Run the block atomically in a savepoint, after sending BEGIN if the driver would not send it."""
     pooled: Any = connection.connection
     autocommits = getattr(pooled.dbapi_connection, "autocommit", None) is True or is_autocommit(connection)
     is_sqlite = connection.dialect.name == "sqlite"
@@ -165,11 +172,11 @@ def _all_or_nothing(connection: sa.Connection) -> Iterator[None]:
             with suppress(sa.exc.DBAPIError):  # After some errors, SQLite has rolled back by itself.
                 connection.exec_driver_sql("ROLLBACK")
         raise
-    if begins and autocommits:  # Nobody else would.
+    if begins and autocommits:  # In autocommit mode, the driver would never send COMMIT.
         connection.exec_driver_sql("COMMIT")
 
 
-def _up_to(target: str, tables: Tables, report: Callable[[str], object]) -> Run:
+def _upgrade_to(target: str, tables: Tables, report: Callable[[str], object]) -> Run:
     def run(connection: sa.Connection) -> bool:
         stored = stored_revision(connection, tables)
         if (stored or "") < target:
@@ -184,11 +191,11 @@ def _up_to(target: str, tables: Tables, report: Callable[[str], object]) -> Run:
 def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
     with (
         exclusively(connection.exec_driver_sql, connection.dialect.name, tables.schema, tables.version.name),
-        _naming_a_split(connection, tables),
+        _explaining_misplaced_tables(connection, tables),
     ):
         is_upgrade = run(connection)
         revision = stored_revision(connection, tables) or ""
-        if is_upgrade and revision >= VERSION:  # An upgrade to a named revision may stop before.
+        if is_upgrade and revision >= VERSION:  # An upgrade to a specific revision may stop short of VERSION.
             check_schema(connection, tables)
             if missing := missing_columns(connection, tables):
                 raise SchemaMismatch(f"The tables lack {missing[0]}, and cannot be upgraded. Restore a backup.")
@@ -196,8 +203,11 @@ def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
 
 
 @contextmanager
-def _naming_a_split(connection: sa.Connection, tables: Tables) -> Iterator[None]:
-    """If a missing table is in another schema, say how to move it. No query works after an error, so look first."""
+def _explaining_misplaced_tables(connection: sa.Connection, tables: Tables) -> Iterator[None]:
+    """Add repair instructions to a missing-table error if an earlier upgrade created tables in the wrong schema.
+
+    The misplaced tables are looked up before the block runs, because a failed transaction cannot run queries.
+    """
     repair = repair_of_split(connection, tables)
     try:
         yield
@@ -207,7 +217,7 @@ def _naming_a_split(connection: sa.Connection, tables: Tables) -> Iterator[None]
         raise SchemaMismatch(f"{SPLIT} Nothing was changed. Run this, then migrate again: {repair}") from error
 
 
-def _check_form(target: object, start: object) -> None:
+def _check_revision_format(target: object, start: object) -> None:
     for revision in (target,) if start is None else (target, start):
         if not (isinstance(revision, str) and len(revision) == len(VERSION) and revision.isdecimal()):
             raise Misconfigured(
@@ -216,8 +226,8 @@ def _check_form(target: object, start: object) -> None:
 
 
 @contextmanager
-def _translated(backend: backends.Backend) -> Iterator[None]:
-    """Raise errors of the contract, with the advice that fits an upgrade."""
+def _translating_errors(backend: backends.Backend) -> Iterator[None]:
+    """Translate database errors in the block to RecoveryError, with advice that is specific to migrations."""
     try:
         try:
             yield
@@ -226,12 +236,12 @@ def _translated(backend: backends.Backend) -> Iterator[None]:
                 raise
             raise backends.translate(backend, error, "work") from error
     except StatementFailed as error:
-        if error.__cause__ is not None and (explained := _explained(error.__cause__)):
+        if error.__cause__ is not None and (explained := _migration_error(error.__cause__)):
             raise explained from error.__cause__
         raise
 
 
-def _explained(error: BaseException) -> RecoveryError | None:
+def _migration_error(error: BaseException) -> RecoveryError | None:
     if "already exists" in str(error) or "there is already" in str(error):
         return Misconfigured(NAME_TAKEN)
     state = backends.sqlstate(error)
@@ -250,8 +260,11 @@ def _explained(error: BaseException) -> RecoveryError | None:
     return None
 
 
-def _repeated_while_busy(upgrade: Callable[[], str]) -> str:
-    """An upgrade gives up its place after short waits, because every claim waits behind it."""
+def _retry_while_busy(upgrade: Callable[[], str]) -> str:
+    """Call `upgrade`, and retry it for up to `WAIT_SECONDS` while it raises Busy.
+
+    Each attempt waits only briefly for its table locks, because all claims are blocked while it waits.
+    """
     give_up_at = time.monotonic() + WAIT_SECONDS
     while True:
         try:

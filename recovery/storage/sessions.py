@@ -1,4 +1,7 @@
-"""Work in a transaction of the caller that an ORM session has begun. The ORM is imported only if there is one."""
+"""Run the library's statements inside the transaction of a caller's ORM session.
+
+SQLAlchemy's ORM is imported only if the caller actually passes a session.
+"""
 
 from __future__ import annotations
 
@@ -26,23 +29,23 @@ Bind: TypeAlias = "sa.Connection | Session | scoped_session[Any]"
 
 
 after_write: Final[ContextVar[Callable[[Session], None] | None]] = ContextVar("recovery.after_write", default=None)
-"""Called with each session in which the queue has written. A worker sets it for its handlers."""
+"""A callback that receives the session each time the queue writes in one. A worker sets it for its handlers."""
 finishing: Final[WeakKeyDictionary[sa.Connection, str]] = WeakKeyDictionary()
-"""For the connection of a function with `session=True`: the id of the task that its transaction will finish."""
+"""Maps the connection of a `session=True` function to the id of the task that its transaction will finish."""
 
 
 def is_session(bind: object) -> bool:
-    """Whether this is a Session or a scoped_session."""
+    """Return whether `bind` is a Session or a scoped_session."""
     return is_instance(bind, "sqlalchemy.orm", "Session", "scoped_session")
 
 
 def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
-    """Return what runs work in the transaction of a connection or a session. Raises Misconfigured."""
+    """Return a `Savepoints` runner for the transaction of a connection or session. Raises Misconfigured."""
     return (SessionSavepoints if is_session(bind) else Savepoints)(bind, settings)
 
 
 def current_savepoints(bind: Any, settings: Settings) -> Savepoints:
-    """The same, but begin a transaction if there is none."""
+    """Return a `Savepoints` runner for a connection or session, and begin a transaction first if none is open."""
     if isinstance(bind, sa.Connection):
         if bind.closed:
             raise Misconfigured("The connection of this repository is closed. Make a new one with an open connection.")
@@ -62,15 +65,16 @@ def _connection_of(session: Session | scoped_session[Any]) -> sa.Connection:
 
 
 def session_of(bind: Any) -> Any:
-    """Return the session that a scoped session stands for right now, or else `bind` itself."""
+    """Return the current session of a scoped session. Any other `bind` is returned unchanged."""
     is_async_scoped = is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session")
     return bind() if is_async_scoped or is_instance(bind, "sqlalchemy.orm", "scoped_session") else bind
 
 
 def check_same_session(bind: Any, session: object) -> None:
-    """Raise Misconfigured if the current scope has another session, whose commit would not store our work.
+    """Raise Misconfigured if the scoped session `bind` now resolves to a session other than `session`.
 
-    A scope without a session is a helper, as with `asyncio.to_thread`, and works for the one that it was given.
+    Committing that other session would not store the queue's writes. A scope that has no session is allowed: it is
+    assumed to be a helper thread, as with `asyncio.to_thread`, that works on behalf of `session`.
     """
     with suppress(RuntimeError):  # Flask has no scope outside a context.
         if bind is not session and bind.registry.has() and bind() is not session:
@@ -80,7 +84,7 @@ def check_same_session(bind: Any, session: object) -> None:
 
 
 class SessionSavepoints(Savepoints):
-    """Runs work on the connection of a session. Like a query, this begins the session's transaction if need be."""
+    """Runs functions on an ORM session's connection. Like a query, it begins the session's transaction if necessary."""
 
     def __init__(self, session: Session | scoped_session[Any], settings: Settings) -> None:
         self._bind = session
@@ -90,25 +94,28 @@ class SessionSavepoints(Savepoints):
     def write(self, work: Work[R], **options: Any) -> R:
         def announced(connection: sa.Connection) -> R:
             _announce_write(self._session, self.settings.tables.tasks)
-            answer = work(connection)
+            result = work(connection)
             if (report := after_write.get()) is not None:
                 report(self._session)
-            return answer
+            return result
 
         return super().write(announced, **options)
 
-    def _guarded(self, work: Callable[[], R]) -> R:
+    def _run_guarded(self, work: Callable[[], R]) -> R:
         def in_session() -> R:
             check_same_session(self._bind, self._session)
-            self._session.connection()  # Only now does a session send the SAVEPOINT of its own `begin_nested`.
+            self._session.connection()  # Makes the session send any SAVEPOINT that its `begin_nested` has deferred.
             return work()
 
-        return super()._guarded(in_session)
+        return super()._run_guarded(in_session)
 
     def _announce_changes(self) -> None:
-        """Wait for the session's commit: on PostgreSQL, transactions with a NOTIFY commit one at a time."""
+        """Notify listeners of the changed topics, after the session has committed if possible.
+
+        The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
+        """
         if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
-            super()._announce_changes()  # The owner of that connection decides when it commits.
+            super()._announce_changes()  # Notify now: a session that is bound to a connection may not commit it.
         elif changed := topics.pop_changed(self.connection):
             if self._session not in _unannounced:
                 _unannounced[self._session] = WeakKeyDictionary()
@@ -117,11 +124,15 @@ class SessionSavepoints(Savepoints):
 
 
 _unannounced: Final[WeakKeyDictionary[Session, WeakKeyDictionary[sa.Connection, set[str]]]] = WeakKeyDictionary()
-"""The topics that each session has changed on each of its connections."""
+"""The changed topics that are waiting for a commit before listeners are notified, by session and connection."""
 
 
 def _announce_committed(session: Session) -> None:
-    """The session still has its connections. Those of transactions that were rolled back are closed."""
+    """Send the deferred notifications of a session that has just committed. This is an `after_commit` listener.
+
+    The session still holds its connections at this point. Connections whose transaction was rolled back are already
+    closed, and are skipped.
+    """
     by_connection = _unannounced[session]
     try:
         for connection in list(by_connection):
@@ -129,40 +140,46 @@ def _announce_committed(session: Session) -> None:
                 changed = by_connection.pop(connection)
                 if not (connection.closed or connection.invalidated):
                     backend_of(connection).notify(connection, changed)
-    except BaseException as interruption:  # noqa: BLE001 - raised here, it would leave the session unusable
+    except BaseException as interruption:  # noqa: BLE001 - raising it here would leave the session unusable
         sa.event.listen(session, "after_transaction_end", partial(_raise_once, [interruption]))
 
 
 def _raise_once(interruptions: list[BaseException], *_: object) -> None:
-    """SQLAlchemy's `once=True` would call a listener again if it has raised."""
+    """Raise the saved exception on the first call, and do nothing on later calls.
+
+    SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
+    """
     if interruptions:
         raise interruptions.pop()
 
 
 def _announce_write(session: Session, table: sa.Table) -> None:
-    """Show the session's listeners an ORM UPDATE of no rows. It is not sent to the database.
+    """Make the session's event listeners see a write, by executing a dummy ORM UPDATE that never reaches the database.
 
-    A transaction manager such as zope.sqlalchemy rolls a session back unless it has seen an ORM write.
+    Transaction managers such as zope.sqlalchemy roll a session back unless they have seen an ORM write.
     """
     if not session.dispatch.do_orm_execute:
         return
     from sqlalchemy.engine.result import null_result
 
-    def answer(_: object) -> sa.Result[Any]:
+    def skip_execution(_: object) -> sa.Result[Any]:
         return null_result()
 
-    sa.event.listen(session, "do_orm_execute", answer)  # The last listener: its result ends the execution.
+    sa.event.listen(session, "do_orm_execute", skip_execution)  # Runs last, and cancels the UPDATE.
     try:
         session.execute(sa.update(_mapped_class(table)).where(sa.false()).values(number=table.c.number))
     finally:
-        sa.event.remove(session, "do_orm_execute", answer)
+        sa.event.remove(session, "do_orm_execute", skip_execution)
 
 
 _mapped_classes: Final[dict[sa.Table, type]] = {}
 
 
 def _mapped_class(table: sa.Table) -> type:
-    """Return a class for a table, in a registry of its own. The application's `clear_mappers` may have undone it."""
+    """Return a cached ORM class that is mapped to `table` in a private registry.
+
+    The class is created again if the application has called `clear_mappers`.
+    """
     from sqlalchemy.orm import registry
 
     mapped = _mapped_classes.get(table)
@@ -174,5 +191,8 @@ def _mapped_class(table: sa.Table) -> type:
 
 
 def is_instance(bind: object, module: str, *classes: str) -> bool:
-    """`isinstance` without an import: the ORM is slow to load, and asyncio needs greenlet."""
+    """Return whether `bind` is an instance of one of the named classes, without importing their module.
+
+    The ORM is slow to import, and SQLAlchemy's asyncio extension requires greenlet.
+    """
     return any(isinstance(bind, getattr(sys.modules.get(module), name, ())) for name in classes)

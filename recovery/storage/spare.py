@@ -1,4 +1,7 @@
-"""Keep the connection of the last write for the next one. The way through the pool takes a tenth of a claim's time."""
+"""Cache the connection of the last write transaction, so that the next write can bypass the pool.
+
+Checking a connection out of the pool and back in takes about a tenth of the time of a claim.
+"""
 
 from __future__ import annotations
 
@@ -14,19 +17,26 @@ from recovery.storage.forks import abandon, call_after_fork, has_unnoticed_fork,
 
 OVERLAP_SECONDS: Final = 1.0
 OVERLAPS_MAX: Final = 4
-"""After so many overlapping transactions in a row, threads are at work, and keep their connections."""
+"""The number of consecutive overlapping transactions after which extra connections stay open.
+
+That many overlaps indicate that several threads are using the database.
+"""
 _dropped_engines: Final[list[sa.Engine]] = []
-"""The SQLite engines of queues that were garbage-collected. Opening the next queue disposes of them."""
+"""The engines of garbage-collected SQLite queues. They are disposed of when the next queue is opened."""
 
 
 class Spare:
-    """A connection of the queue's own engine that is in no transaction. It needs no lock: `pop` is atomic."""
+    """Caches an idle connection from the queue's own engine. No lock is needed, because `list.pop` is atomic."""
 
     def __init__(self) -> None:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Close the spare connection with the engine, and dispose of the engine if its queue is garbage-collected."""
+        """Register cleanup hooks for an engine that the queue owns.
+
+        Disposing of the engine then closes the cached connection, and garbage-collecting the queue disposes of the
+        engine.
+        """
         connections = self._connections  # The engine must not refer to this object, or it would never be collected.
         sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
         finalizer = weakref.finalize(self, _dispose_dropped, engine)
@@ -36,50 +46,53 @@ class Spare:
                 _dropped_engines.pop().dispose()
 
     def has_room(self) -> bool:
-        """Whether no connection is kept."""
+        """Return whether no connection is currently cached."""
         return not self._connections
 
     def keep(self, connection: sa.Connection) -> None:
-        """Keep a connection whose transaction has ended."""
+        """Cache a connection whose transaction has ended."""
         self._connections.append(connection)
 
     def take(self) -> sa.Connection | None:
-        """Return the connection, if there is one. It then belongs to the caller."""
+        """Remove and return the cached connection, or return None if there is none."""
         try:
             return self._connections.pop()
         except IndexError:
             return None
 
     def release(self) -> None:
-        """Give the connection back to the pool."""
+        """Return the cached connection to the pool."""
         while (connection := self.take()) is not None:
             connection.close()
 
     def close(self) -> None:
-        """Disconnect. A pool that has been disposed of would leave the connection open."""
+        """Disconnect the cached connection. Returning it to a disposed pool would leave it open."""
         _disconnect(self._connections)
 
     def abandon(self) -> None:
-        """In a forked child: leave the parent's connection alone."""
+        """Drop the cached connection without closing it. Used in a forked child, where it belongs to the parent."""
         _abandon_all(self._connections)
 
 
 class Extras:
-    """Closes connections beyond the spare one, unless transactions keep overlapping. Races only cost a connection."""
+    """Closes idle connections other than the cached one, unless transactions overlap often enough to need them.
+
+    It has no lock, because a race between threads costs at most one connection.
+    """
 
     def __init__(self) -> None:
         self._overlaps = 0
         self._overlap_at = 0.0
 
     def close_unless_needed(self, connection: sa.Connection) -> None:
-        """Decide about a connection whose transaction has ended while another one was kept."""
+        """Close a connection that became idle while another one was cached, unless transactions keep overlapping."""
         self._overlaps += 1
         self._overlap_at = time.monotonic()
         if self._overlaps <= OVERLAPS_MAX:
             connection.invalidate()
 
     def note_failure(self) -> None:
-        """A failed transaction has returned its connections to the pool, so close those too once it is quiet."""
+        """Record that a failed transaction returned its connections to the pool, so that `close_unused` closes them."""
         self._overlaps = OVERLAPS_MAX + 1
         self._overlap_at = time.monotonic()
 
@@ -104,7 +117,7 @@ def _dispose_dropped(engine: sa.Engine) -> None:
     if has_unnoticed_fork():
         abandon(engine)
     elif backend_of(engine).has_one_writer:
-        # Closing a file takes locks, and the collector may have interrupted the thread that holds them.
+        # Closing the file takes locks, and the garbage collector may be running in a thread that holds them.
         _dropped_engines.append(engine)
     else:
         engine.dispose()

@@ -1,4 +1,7 @@
-"""Topics say roughly what a transaction has changed, so that only those who wait for it are woken."""
+"""Topics: coarse labels for the data that a transaction changed.
+
+A waiting thread watches a topic, so that unrelated commits do not wake it.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +11,17 @@ from typing import Final
 import sqlalchemy as sa
 
 OUTBOX: Final = "outbox"
-"""A task has ended, or a reply is pending again."""
+"""The topic that changes when a task ends or a reply becomes pending again."""
 QUEUE_TOPICS: Final = 997
-"""Queues share this many topics. All of them fit in one notice, and no name of a user's is in it."""
+"""The number of topics that queue names are hashed into.
+
+Hashing lets all topics fit in one notification, and keeps users' queue names out of it.
+"""
 _CHANGED: Final = "recovery.changed_topics"
 
 
 def of_queue(queue: str) -> str:
-    """Return the topic of a queue's pending tasks."""
+    """Return the topic that changes when a queue gets pending tasks."""
     return str(zlib.crc32(queue.encode()) % QUEUE_TOPICS)
 
 
@@ -25,5 +31,5 @@ def add_changed(connection: sa.Connection, topic: str) -> None:
 
 
 def pop_changed(connection: sa.Connection) -> set[str]:
-    """Return the topics that were changed since the last call."""
+    """Return and clear the set of topics that were recorded as changed on this connection."""
     return set(connection.info.pop(_CHANGED, ()))

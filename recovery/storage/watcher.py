@@ -1,8 +1,10 @@
-"""Wakes those who wait: one thread and one listening connection for each database of a process.
+"""Wake threads that are waiting for database changes.
 
-When a topic changes, the thread looks once for everybody who watches it, and wakes those for whom there is something.
-In a fleet of workers, most of these threads wait a moment first: see `WakeDelay`.
-Those who wait still poll slowly, so nothing here is needed for a correct result, and no error is raised.
+Each process has one watcher thread and one listening connection per database. When a topic changes, the watcher thread
+polls the database once on behalf of all the topic's watches, and wakes the waiters for which something is ready. If
+there are many workers, most of their watcher threads delay the poll briefly: see `WakeDelay`.
+
+Waiters also poll by themselves at a slow rate. This module therefore only reduces latency, and it raises no errors.
 """
 
 from __future__ import annotations
@@ -28,55 +30,68 @@ from recovery.storage.backends.base import Changes, Listener
 from recovery.storage.forks import abandon, call_after_fork, notice_fork
 
 LINGER_SECONDS: Final = 2.0
-"""How long the connection stays open after the last watch, for the next one."""
+"""The time that the listening connection stays open after the last watch is removed, in case another is added."""
 RETRY_SECONDS: Final = 1.0
-POOLER_LOOK_SECONDS: Final = 0.25
+POOLER_POLL_SECONDS: Final = 0.25
 HEAD_START_SECONDS: Final = 0.02
-"""How long a worker that a notice has woken may claim before the thread looks, too."""
+"""The time that a worker gets to claim a task after a notification woke it, before the watcher thread polls too."""
 REST_FACTOR: Final = 10
 REST_SECONDS_MAX: Final = 0.1
 COMPETITORS_MAX: Final = 2
 RIVAL_SECONDS: Final = 0.014
-"""What each rival adds to the longest delay. However many workers are idle, one of them looks after about this time."""
+"""The amount that each competing worker adds to the maximum delay.
+
+As a result, one of the idle workers polls after about this time, however many there are.
+"""
 DELAY_SECONDS_MAX: Final = 1.0
 
 logger = logging.getLogger("recovery")
 
 
 class Outlook(NamedTuple):
-    """For how long something has been ready (None if nothing is), and how long it is until the next thing will be."""
+    """The result of polling for one key, such as a queue name.
+
+    `ready_seconds` is the time for which an item has been ready, or None if nothing is ready. `next_seconds` is the
+    time until the next item becomes ready, or None if no item is scheduled.
+    """
 
     ready_seconds: float | None
     next_seconds: float | None = None
 
 
 Look = Callable[[Collection[str], sa.Connection | None], Mapping[str, Outlook]]
-"""Looks up some keys: on the listening connection if it is given, and otherwise in a transaction of its own."""
+"""A function that polls the database and returns an `Outlook` for each key.
+
+It uses the listening connection if one is passed, and otherwise opens its own transaction.
+"""
 
 
 class WakeDelay:
-    """How long a worker leaves new tasks to its rivals, the other workers of the same queues.
+    """An adaptive delay that stops all idle workers of a queue from polling at once after a notification.
 
-    Every notice reaches all of them, and only one gets the task. So a worker that has just had a task is woken at once,
-    and each look without a task in between doubles its delay. It has no lock: a race costs one more look or one delay.
+    Every worker receives each notification, but only one gets the task. A worker that has just had a task is therefore
+    woken immediately, and its delay doubles with each poll that is not followed by a task. `rivals` is the number of
+    other workers on the same queues, and limits the delay.
+
+    There is no lock, because a race costs only one extra poll or delay.
     """
 
     def __init__(self) -> None:
         self.rivals = 0
         self.interrupt: Callable[[], None] | None = None
-        """Ends the wait of the watcher, while there is one."""
+        """A callback that ends the watcher thread's delay early. It is set only during a delay."""
         self._seconds = 0.0
         self._has_worked = False
 
     def reset(self) -> None:
-        """Call this when the worker has claimed or ended a task."""
+        """Reset the delay to zero. Call this when the worker has claimed or ended a task."""
         self._seconds = 0.0
         self._has_worked = True
         if (interrupt := self.interrupt) is not None:
             interrupt()
 
     def count_look(self) -> None:
-        """Double the delay, unless the worker has had a task since the last look."""
+        """Record a poll, and double the delay unless the worker has had a task since the previous poll."""
         if not self._has_worked:
             self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
         self._has_worked = False
@@ -88,10 +103,10 @@ class WakeDelay:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Watch:
-    """Asks for a call of `wake` when `look` finds something ready for `key`.
+    """A subscription to a topic: `wake` is called when the polling function `look` finds something ready for `key`.
 
-    An `is_eager` watch is woken by every notice of its topic, without a look. Of the watches of a topic that compete
-    for the same rows, only a few are woken at a time.
+    If `is_eager` is set, a notification for the topic can wake the watch directly, without a poll. `competes` marks
+    watches that claim the same rows; only a few of these are woken at a time.
     """
 
     engine: sa.Engine
@@ -107,12 +122,12 @@ class Watch:
 @dataclass(slots=True)
 class _Topic:
     watches: dict[Watch, None] = field(default_factory=dict)
-    look_at: float = 0.0
+    poll_at: float = 0.0
     rest_until: float = 0.0
 
 
 class _Watcher:
-    """The thread of one database. `_lock` guards the topics."""
+    """The background thread that listens for changes in one database. The module's `_lock` protects `topics`."""
 
     def __init__(self, engine: sa.Engine) -> None:
         self.topics: dict[str, _Topic] = {}
@@ -129,7 +144,7 @@ class _Watcher:
         for watch in watches:
             topic = self.topics.setdefault(watch.topic, _Topic())
             topic.watches[watch] = None
-            topic.look_at = 0.0  # It may have changed since the caller looked.
+            topic.poll_at = 0.0  # The topic may have changed since the caller last checked.
         self.linger_until = math.inf
         self.interrupt()
 
@@ -140,28 +155,31 @@ class _Watcher:
             if not topic.watches:
                 del self.topics[watch.topic]
             elif watch.competes:
-                topic.look_at = 0.0  # There may be more for the next in line.
+                topic.poll_at = 0.0  # There may be more rows for the next competing watch.
         if not self.topics:
             self.linger_until = time.monotonic() + LINGER_SECONDS
         self.interrupt()
 
     def interrupt(self) -> None:
-        with suppress(OSError):  # It has enough to read already, or has ended.
+        with suppress(OSError):  # The socket's buffer is full, or the thread has exited.
             self._interrupt.send(b".")
 
     @untraced()
     def _run(self) -> None:
         with self._interrupted, self._interrupt, suppress(Exception), self._connection:
-            while (names := self._watched()) is not None:
+            while (names := self._watched_topics()) is not None:
                 changes = self._read(names)
                 self._schedule(changes)
-                if self._look_at() <= time.monotonic() and self._wait_for_rivals():
+                if self._next_poll_at() <= time.monotonic() and self._wait_for_rivals():
                     changes = self._read(names)
                     self._schedule(changes)
-                self._sleep(min(changes.read_at, self._look_if_due(), self.linger_until))
+                self._sleep(min(changes.read_at, self._poll_if_due(), self.linger_until))
 
-    def _watched(self) -> list[str] | None:
-        """Return the names of the topics, or None if this thread is to end."""
+    def _watched_topics(self) -> list[str] | None:
+        """Return the names of the watched topics.
+
+        If the thread has been idle long enough to exit, this unregisters the watcher and returns None instead.
+        """
         with _lock:
             if time.monotonic() < self.linger_until:
                 return list(self.topics)
@@ -174,13 +192,13 @@ class _Watcher:
                 self._connect()
             if self._listener is not None:
                 return self._listener.read(names)
-        except Exception as error:  # noqa: BLE001 - those who wait report an outage
+        except Exception as error:  # noqa: BLE001 - the waiters' own polls report an outage
             logger.debug("The listening connection has failed: %s", type(error).__name__)
             self._listener = None
             self._connect_at = time.monotonic() + RETRY_SECONDS
             with suppress(Exception):
                 self._connection.close()
-        return Changes((), names, time.monotonic() + POOLER_LOOK_SECONDS)
+        return Changes((), names, time.monotonic() + POOLER_POLL_SECONDS)
 
     def _connect(self) -> None:
         pool = self._engine.pool.recreate()  # The engine's own pool may have no connection to spare.
@@ -199,13 +217,13 @@ class _Watcher:
                 topic = self.topics[name]
                 if name in changes.certain and all(watch.is_eager for watch in topic.watches) and not self._delays():
                     eager += topic.watches
-                    topic.look_at = min(topic.look_at, time.monotonic() + HEAD_START_SECONDS)
+                    topic.poll_at = min(topic.poll_at, time.monotonic() + HEAD_START_SECONDS)
                 else:
-                    topic.look_at = 0.0
+                    topic.poll_at = 0.0
         _wake(eager)
 
     def _delays(self) -> set[WakeDelay]:
-        """Return the delays of all watches, or none if any watch wants to be woken at once."""
+        """Return the `WakeDelay` of every watch, or an empty set if any watch must be woken without a delay."""
         delays = set()
         with _lock:
             for topic in self.topics.values():
@@ -216,7 +234,10 @@ class _Watcher:
         return delays
 
     def _wait_for_rivals(self) -> bool:
-        """Wait for a random part of the delay, and return whether there is one. Notices stay in the socket."""
+        """Sleep for a random fraction of the wake delay, so that other workers can claim new tasks first.
+
+        Returns whether there was a delay. Notifications that arrive in the meantime stay unread in the socket.
+        """
         delays = self._delays()
         for delay in delays:
             delay.interrupt = self.interrupt
@@ -226,27 +247,30 @@ class _Watcher:
             delay.interrupt = None
         return bool(delays)
 
-    def _look_at(self) -> float:
-        """Return when the next look is due."""
+    def _next_poll_at(self) -> float:
+        """Return the monotonic time at which the next poll is due."""
         with _lock:
-            return min((max(topic.look_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
+            return min((max(topic.poll_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
 
-    def _look_if_due(self) -> float:
-        """Look at the topics whose time has come. Return when to call this again, which is at once after a look."""
+    def _poll_if_due(self) -> float:
+        """Poll the topics that are due, and return the monotonic time at which to call this method again.
+
+        If any topic was polled, the returned time is already in the past.
+        """
         now = time.monotonic()
         watches: dict[Look, list[Watch]] = defaultdict(list)
         with _lock:
-            again_at = self._look_at()
+            again_at = self._next_poll_at()
             for topic in self.topics.values():
-                if max(topic.look_at, topic.rest_until) <= now:
-                    topic.look_at = math.inf
+                if max(topic.poll_at, topic.rest_until) <= now:
+                    topic.poll_at = math.inf
                     for watch in topic.watches:
                         watches[watch.look].append(watch)
         for look, group in watches.items():
-            self._look(look, group)
+            self._poll(look, group)
         return again_at
 
-    def _look(self, look: Look, watches: Sequence[Watch]) -> None:
+    def _poll(self, look: Look, watches: Sequence[Watch]) -> None:
         keys = {watch.key for watch in watches}
         began = time.thread_time()
         # Another engine with the same URL may have another search path or role.
@@ -254,7 +278,7 @@ class _Watcher:
         try:
             with nullcontext() if listener is None else listener.lent() as connection:
                 outlooks = look(keys, connection)
-        except Exception as error:  # noqa: BLE001 - those who wait report an outage
+        except Exception as error:  # noqa: BLE001 - the waiters' own polls report an outage
             logger.debug("Polling for tasks has failed: %s", type(error).__name__)
             outlooks = dict.fromkeys(keys, Outlook(None, RETRY_SECONDS))
         now = time.monotonic()
@@ -264,8 +288,8 @@ class _Watcher:
                 if topic := self.topics.get(watch.topic):
                     ready_seconds, next_seconds = outlooks[watch.key]
                     if next_seconds is not None:
-                        topic.look_at = min(topic.look_at, now + next_seconds)
-                    # Look less often if that is expensive, or if the workers are behind anyway.
+                        topic.poll_at = min(topic.poll_at, now + next_seconds)
+                    # Poll less often if polling is expensive, or if the workers have a backlog anyway.
                     behind_seconds = (ready_seconds or 0.0) if watch.is_eager and not watch.competes else 0.0
                     rest_seconds = max(cpu_seconds * REST_FACTOR, behind_seconds / REST_FACTOR)
                     topic.rest_until = now + min(rest_seconds, REST_SECONDS_MAX)
@@ -287,7 +311,7 @@ def _wake(watches: Sequence[Watch]) -> None:
     for watch in watches:
         competitors[watch.key] += watch.competes
         if not watch.competes or competitors[watch.key] <= COMPETITORS_MAX:
-            with suppress(Exception):  # Its event loop may have closed.
+            with suppress(Exception):  # The waiter's event loop may have closed.
                 watch.wake()
 
 
@@ -297,7 +321,7 @@ _watchers: dict[sa.URL, _Watcher] = {}
 
 @contextmanager
 def watching(engine: sa.Engine, watches: Sequence[Watch]) -> Iterator[None]:
-    """Keep watches while the block runs. Entering and leaving it never wait for the database."""
+    """Register watches for the duration of the block. Entering and leaving the block never wait for the database."""
     notice_fork()
     with _lock:
         watcher = _watchers.get(engine.url)
@@ -325,7 +349,7 @@ def close_if_unused(engine: sa.Engine) -> None:
 
 
 def _reset() -> None:
-    """In a forked child, the threads and their watches belong to the parent."""
+    """Discard the watchers in a forked child, because their threads and connections belong to the parent."""
     global _lock
     _lock = threading.RLock()
     abandon(list(_watchers.values()))

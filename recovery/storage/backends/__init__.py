@@ -1,4 +1,7 @@
-"""Everything in which the two databases differ. The URL chooses one; no other module looks at its name."""
+"""Choose the SQLite or PostgreSQL backend for a URL, and create and prepare engines.
+
+This package contains the code that differs between the two databases.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +78,7 @@ __all__ = [
 
 E = TypeVar("E", bound="sa.Engine | AsyncEngine")
 _BACKENDS: Final[dict[str, Backend]] = {"sqlite": SQLite(), "postgresql": PostgreSQL()}
-_lenders: Final[dict[sa.URL, tuple[sa.Engine, Context]]] = {}
+_credential_sources: Final[dict[sa.URL, tuple[sa.Engine, Context]]] = {}
 _MAY_COMMIT: Final = "recovery.may_commit"
 
 
@@ -88,12 +91,15 @@ def backend_of(bind: sa.Connection | sa.Engine) -> Backend:
 
 
 def backend_of_url(url: sa.URL) -> Backend:
-    """Return the backend that a URL names."""
+    """Return the backend for a URL's database system."""
     return _BACKENDS[url.get_backend_name()]
 
 
 def parse_url(url: str | sa.URL) -> sa.URL:
-    """Read a database URL. Raises Misconfigured, without the URL in its text or cause: it may have a password."""
+    """Parse and validate a database URL.
+
+    Raises Misconfigured. Neither the error nor its cause includes the URL, because it may contain a password.
+    """
     parsed = read_url(url)
     scheme = parsed.drivername.partition("+")[0]
     if scheme not in _BACKENDS:
@@ -114,14 +120,17 @@ def open_engine(
     backend = backend_of_url(parsed)
     busy_seconds = as_seconds(busy_seconds)
     engine = backend.engine(parsed, create=create, pool_size=pool_size, busy_seconds=busy_seconds)
-    if parsed in _lenders:
-        backend.connect_like(engine, *_lenders[parsed])
+    if parsed in _credential_sources:
+        backend.connect_like(engine, *_credential_sources[parsed])
     return prepare_engine(engine)
 
 
 def lend_credentials(engine: sa.Engine, url: str) -> None:
-    """In a worker's process: from now on, whatever opens `url` connects as the application's engine does."""
-    _lenders[parse_url(url)] = engine, copy_context()  # Its listeners may need the current Flask application.
+    """Make all engines that are later opened for `url` use the credentials and TLS settings of `engine`.
+
+    A worker process calls this with the application's engine.
+    """
+    _credential_sources[parse_url(url)] = engine, copy_context()  # Listeners may need the current Flask app.
 
 
 def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
@@ -131,14 +140,23 @@ def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
 
 
 def needs_code_of(engine: sa.Engine, url: str | sa.URL) -> bool:
-    """Whether `url` has the engine's server, database and user, for which the application's code has credentials."""
+    """Return whether connecting to `url` requires credentials that application code supplies to `engine`.
+
+    This can be true only if the URL has the same server, database and user as the engine.
+    """
     urls = (engine.url, read_url(url))
-    logins = {(each.get_backend_name(), each.host, each.port or 5432, each.database, each.username) for each in urls}
+    logins = {
+        (parsed.get_backend_name(), parsed.host, parsed.port or 5432, parsed.database, parsed.username)
+        for parsed in urls
+    }
     return len(logins) == 1 and backend_of(engine).needs_code_to_connect(engine)
 
 
 def is_url_of(engine: sa.Engine, url: str | sa.URL) -> bool:
-    """Whether a URL is the engine's own, apart from its driver, with or without the engine's `connect_args`."""
+    """Return whether `url` is the engine's URL, ignoring the driver name.
+
+    The URL may also include the engine's `connect_args` as options.
+    """
     with suppress(Misconfigured):  # The URL of a service, or an engine that the queue cannot use.
         return parse_url(url) in (parse_url(engine.url), parse_url(backend_of(engine).url_of(engine)))
     return False
@@ -159,7 +177,10 @@ def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Du
 
 
 def engine_without_connections() -> sa.Engine:
-    """Return the engine of a queue whose database is in memory, where only the caller's connection can reach it."""
+    """Return a placeholder engine that raises Misconfigured on every attempt to connect.
+
+    It is used for a queue on an in-memory database, which only the caller's own connection can reach.
+    """
 
     def refuse() -> None:
         raise Misconfigured(
@@ -171,7 +192,7 @@ def engine_without_connections() -> sa.Engine:
 
 
 def engine_without_driver(url: str | sa.URL, reason: str) -> sa.Engine:
-    """Return the engine of a lazy queue whose driver is not installed. Each connection raises Misconfigured."""
+    """Return a placeholder engine for a lazy queue whose driver is not installed. Connecting raises Misconfigured."""
 
     def refuse() -> NoReturn:
         raise Misconfigured(reason)
@@ -216,17 +237,20 @@ def _prepare(engine: sa.Engine) -> sa.Engine:
 
 
 def without_row_logs(engine: sa.Engine) -> sa.Engine:
-    """Keep rows, and so payloads, out of the log of SQLAlchemy. An engine with new options needs this again."""
+    """Stop SQLAlchemy from logging result rows, which contain payloads, and return the engine.
+
+    Call this again for any copy of the engine that `execution_options` creates.
+    """
     sqlalchemy_internals.hide_rows(engine)
     return engine
 
 
 def allow_commit(connection: sa.Connection) -> None:
-    """Allow the next COMMIT of a transaction of the library."""
+    """Mark the connection's next COMMIT as coming from the library, so that `_on_commit` does not reject it."""
     connection.info[_MAY_COMMIT] = True
 
 
 def _on_commit(connection: sa.Connection) -> None:
-    """Refuse a COMMIT by the caller's code inside a transaction of the library."""
+    """Raise StatementFailed if the caller's code tries to commit a transaction that the library owns."""
     if BEGIN_OPTION in connection.get_execution_options() and not connection.info.pop(_MAY_COMMIT, False):
         raise StatementFailed("`apply` must not commit. Nothing was changed.")

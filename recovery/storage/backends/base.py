@@ -1,4 +1,4 @@
-"""What the two databases do differently, and the helpers that both need."""
+"""The `Backend` interface, and the types and error helpers that the SQLite and PostgreSQL backends share."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ if TYPE_CHECKING:
 Phase = Literal["connect", "begin", "work", "commit"]
 BUSY_SECONDS: Final = 10.0
 BEGIN_OPTION: Final = "recovery_begin"
-"""The execution option with a `Begin`. A connection without it is in a transaction of the caller's own."""
+"""The execution option that holds a transaction's `Begin`. It is absent if the transaction belongs to the caller."""
 LOST_AT_BEGIN: Final = "recovery_lost_at_begin"
-"""An attribute of a driver's error: the connection was lost during the statement with which BEGIN was sent."""
+"""An attribute on a driver error that is true if the connection was lost during the statement sent with BEGIN."""
 SERVER_SAID: Final = " The server said: "
-"""In an error, this stands before the server's own words. They can name a user or a database."""
+"""The text that introduces the server's own message within an error. That message can name a user or a database."""
 DEPENDENT_OBJECTS: Final = "2BP01"
 SQLITE_CONSTRAINT: Final = re.compile(r"(?:UNIQUE|NOT NULL|CHECK) constraint failed: (.+)")
-"""SQLite's message for these names a constraint or columns, and no values."""
+"""Matches the SQLite constraint errors whose messages name a constraint or columns, but never contain values."""
 prepared: Final[WeakSet[Dialect]] = WeakSet()
 
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """How a transaction of the library begins.
+    """The options for beginning one of the library's own transactions.
 
-    `busy_seconds` limits the wait for the one writer of SQLite, `row_lock_seconds` the wait for a row of PostgreSQL.
-    `by_index` makes PostgreSQL prefer indexes. `is_own_engine` says that the queue has created the engine itself.
+    `busy_seconds` limits the wait for SQLite's write lock, and `row_lock_seconds` limits the wait for a PostgreSQL row
+    lock. `by_index` makes PostgreSQL prefer index scans. `is_own_engine` is true if the queue created the engine.
     """
 
     write: bool
@@ -49,20 +49,24 @@ class Begin:
     by_index: bool = False
     is_own_engine: bool = False
     is_unobserved: bool = field(default=False, compare=False)
-    """Whether statements may bypass SQLAlchemy: the engine is the queue's own, and nobody listens to them."""
+    """Whether statements may bypass SQLAlchemy, because the queue owns the engine and nothing logs or listens to it."""
     has_short_paths: bool = field(default=False, compare=False)
-    """Whether the usual case may be one statement. Such work may raise `NeedsLongPath`."""
+    """Whether the work may use a single statement for the common case. Such work may raise `NeedsLongPath`."""
 
 
 class Caller(NamedTuple):
-    """The session of a caller: where it finds tables, and whether it would return rounded times."""
+    """The relevant settings of a caller's database session.
+
+    `search_path` lists the schemas in which tables are looked up. `rounds_floats` is true if the session would return
+    timestamps with reduced precision.
+    """
 
     search_path: str = ""
     rounds_floats: bool = False
 
 
 class Rows(NamedTuple):
-    """The whole answer to a statement."""
+    """The fully fetched result of a statement."""
 
     columns: tuple[str, ...]
     rows: Sequence[Sequence[Any]]
@@ -70,7 +74,11 @@ class Rows(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The topics that have changed, those that may have, and when to read again at the latest (monotonic time)."""
+    """The result of `Listener.read`.
+
+    `certain` contains the topics that have changed, and `possible` contains the topics that may have changed. `read_at`
+    is the monotonic time by which `read` must be called again.
+    """
 
     certain: Collection[str]
     possible: Collection[str]
@@ -78,56 +86,60 @@ class Changes(NamedTuple):
 
 
 class Listener(Protocol):
-    """Learns of the commits of other connections."""
+    """Detects commits made by other connections."""
 
     socket: int | None
-    """Becomes readable when there is news."""
+    """A file descriptor that becomes readable when a notification arrives, or None if the listener must be polled."""
 
     def read(self, topics: Collection[str]) -> Changes:
-        """Return what has changed since the last call, without waiting. `topics` are those of interest."""
+        """Return the changes since the last call, without blocking. `topics` lists the watched topics."""
         ...
 
     def lent(self) -> AbstractContextManager[sa.Connection | None]:
-        """Lend the listening connection for lookups, if it can run them. Call `read` afterwards, before any wait."""
+        """Return a context manager that provides the listening connection for queries, or None if it cannot run any.
+
+        Call `read` afterwards, before waiting on the socket again.
+        """
         ...
 
 
 class Backend(Protocol):
-    """One database system. The two are in `postgresql/backend.py` and `sqlite/backend.py`.
+    """The interface for everything that differs between database systems.
 
-    `connection` is a connection of SQLAlchemy, `driver` the driver's own.
+    It is implemented in `postgresql/backend.py` and `sqlite/backend.py`. In its methods, `connection` is a SQLAlchemy
+    connection, and `driver` is the underlying DBAPI connection.
     """
 
     name: str
     has_schemas: bool
     has_one_writer: bool
     keeps_dead_rows: bool
-    """Whether an index keeps the entries of old versions of rows while any transaction may need them."""
+    """Whether indexes keep entries for old row versions for as long as any transaction may need them."""
     has_short_paths: bool
-    """Whether one statement can write several tables."""
+    """Whether one statement can write to several tables."""
     async_library: str
-    """What to install for asyncio."""
+    """The driver package to install for asyncio."""
     execute: Callable[..., Rows]
-    """`compiled.execute` with this database's driver: it takes a connection, a statement and its parameters."""
+    """`compiled.execute`, bound to this database's driver. It takes a connection, a statement and parameters."""
 
     def checked_url(self, url: sa.URL) -> sa.URL:
-        """Return the URL with the driver. Raises Misconfigured for one that cannot be used."""
+        """Return the URL, normalized for the library's own driver. Raises Misconfigured if the URL is not supported."""
         ...
 
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
-        """Return a new engine. Nothing is connected yet. `create` allows SQLite to create the file."""
+        """Return a new engine without connecting. `create` allows SQLite to create the database file."""
         ...
 
     def async_engine(self, url: sa.URL, *, pool_size: int, busy_seconds: float) -> AsyncEngine:
-        """Return a new engine for the caller's own transactions under asyncio."""
+        """Return a new AsyncEngine for the caller's own transactions."""
         ...
 
     def sync_engine_for(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
-        """Return a new engine for threads that reaches the same database as the `sync_engine` of an AsyncEngine."""
+        """Return a new synchronous engine for an AsyncEngine's database. Pass the AsyncEngine's `sync_engine`."""
         ...
 
     def url_of(self, engine: sa.Engine) -> sa.URL:
-        """Return the URL by which a queue reaches the database of a caller's engine. Raises Misconfigured."""
+        """Return a URL that the queue can use to connect to the same database as `engine`. Raises Misconfigured."""
         ...
 
     def check_tls(self, url: sa.URL, engine: sa.Engine) -> None:
@@ -135,31 +147,37 @@ class Backend(Protocol):
         ...
 
     def connect_like(self, own: sa.Engine, engine: sa.Engine, context: Context | None = None) -> None:
-        """Give the new connections of `own` the TLS settings and the credentials of a caller's engine."""
+        """Make the engine `own` connect with the same TLS settings and credentials as the caller's `engine`."""
         ...
 
     def needs_code_to_connect(self, engine: sa.Engine) -> bool:
-        """Whether the caller's code supplies some of them, so that `url_of` is not enough."""
+        """Return whether the engine gets connection settings from application code, so that its URL is not enough."""
         ...
 
     def check_engine(self, engine: sa.Engine) -> None:
-        """Raise Misconfigured for a caller's engine that cannot be used."""
+        """Raise Misconfigured if a caller's engine uses an unsupported driver."""
         ...
 
     def check_own_engine(self, engine: sa.Engine) -> None:
-        """Raise Misconfigured for an engine that `on` takes, but that cannot run the transactions of the library."""
+        """Raise Misconfigured if an engine cannot run the library's own transactions, even if `queue.on` accepts it."""
         ...
 
     def prepare_for_queue(self, engine: sa.Engine) -> None:
-        """Do what a migration inside the caller's transaction had to leave undone."""
+        """Finish any setup that a migration could not do inside the caller's transaction, such as enabling WAL mode."""
         ...
 
     def explain_missing(self, connection: sa.Connection, table: sa.Table) -> str | None:
-        """Say why a table is not found, unless all that it lacks is a migration. A named schema may need one too."""
+        """Return a message that explains why a table was not found, or None if the database just needs a migration.
+
+        If the table has an explicit schema, a migration may be needed even when a message is returned.
+        """
         ...
 
     def is_same_database(self, connection: sa.Connection, own: sa.Engine, read_own: Callable[..., Any]) -> bool:
-        """Whether a caller's connection leads to the database of `own`. `read_own(work)` runs work on that engine."""
+        """Return whether a caller's connection and the engine `own` point to the same database.
+
+        `read_own(work)` runs a read-only function on a connection from `own`.
+        """
         ...
 
     def check_database(self, connection: sa.Connection) -> None:
@@ -167,39 +185,45 @@ class Backend(Protocol):
         ...
 
     def keep_plans_on_indexes(self, connection: sa.Connection, metadata: sa.MetaData) -> None:
-        """In a transaction that writes: remove statistics that would mislead the planner for good."""
+        """Remove table statistics that would permanently mislead the query planner. Requires a write transaction."""
         ...
 
     def check_caller(self, connection: sa.Connection) -> Caller:
-        """Describe the session of a caller. Raises Misconfigured if its transaction cannot be used."""
+        """Return the settings of a caller's database session. Raises Misconfigured if its transaction is unusable."""
         ...
 
     def own_settings(self, connection: sa.Connection, caller: Caller, by_index: bool) -> AbstractContextManager[None]:
-        """Use the library's settings in a savepoint of the caller. If the block raises, roll that savepoint back."""
+        """Return a context manager that applies the library's session settings inside the caller's transaction.
+
+        Use it inside a savepoint. If the block raises, the savepoint must be rolled back to restore the settings.
+        """
         ...
 
     def lock_for_writing(self, connection: sa.Connection, table: sa.Table) -> None:
-        """Take the write lock in a caller's transaction, if the database has only one."""
+        """Acquire the database-wide write lock in a caller's transaction, if the database has such a lock."""
         ...
 
     def beginning_before_writes(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """While the block runs, a rollback of a caller's transaction also undoes its savepoints and its DDL."""
+        """Return a context manager in which BEGIN is sent before any write, savepoint or DDL statement.
+
+        This ensures that rolling back the caller's transaction undoes all of them.
+        """
         ...
 
     def lock_principals(self, connection: sa.Connection) -> None:
-        """Wait for other transactions that give a name to a token or a webhook."""
+        """Acquire a lock that serializes the transactions that assign a principal name to a token or a webhook."""
         ...
 
     def prepare_engine(self, engine: sa.Engine) -> None:
-        """Change a new engine, before its first connection."""
+        """Install the backend's hooks on a new engine, before its first connection."""
         ...
 
     def prepare_database(self, engine: sa.Engine) -> None:
-        """Do what a migration cannot do in its transaction."""
+        """Do the database setup that cannot run inside a migration's transaction, such as enabling WAL mode."""
         ...
 
     def lift_time_limit(self, connection: sa.Connection) -> None:
-        """Let a transaction of the library wait for an answer as long as a migration takes."""
+        """Disable the client-side response timeout for this transaction, so that a long migration can finish."""
         ...
 
     def on_connect(self, driver: Any, record: Any) -> None:
@@ -207,15 +231,15 @@ class Backend(Protocol):
         ...
 
     def on_begin(self, connection: sa.Connection) -> None:
-        """Begin a transaction, in the way that the option `recovery_begin` says."""
+        """Handle SQLAlchemy's `begin` event. The execution option `BEGIN_OPTION` holds the transaction's options."""
         ...
 
     def after_begin(self, connection: sa.Connection, begin: Begin) -> None:
-        """Complete the beginning of a transaction of the library, after all listeners of the engine have run."""
+        """Finish starting one of the library's own transactions, after all the engine's `begin` listeners have run."""
         ...
 
     def on_close(self, driver: Any, record: Any) -> None:
-        """Do what must be done before a connection is closed."""
+        """Clean up just before a connection is closed."""
         ...
 
     def on_checkin(self, driver: Any, record: Any) -> None:
@@ -223,31 +247,38 @@ class Backend(Protocol):
         ...
 
     def is_intact(self, connection: sa.Connection) -> bool:
-        """Whether the transaction is open and can be committed. Sends nothing."""
+        """Return whether the transaction is open and can be committed. This does not query the database."""
         ...
 
     def has_transaction(self, connection: sa.Connection) -> bool:
-        """Whether the driver has an open transaction, even one that has failed. Sends nothing."""
+        """Return whether the driver has an open transaction, even a failed one. This does not query the database."""
         ...
 
     def write_check(self, connection: sa.Connection) -> Callable[[], bool]:
-        """Return a function that tells whether the transaction that has just begun has changed a row."""
+        """Return a function that reports whether the current transaction has modified any rows.
+
+        Call this method right after the transaction begins.
+        """
         ...
 
     def check_commit(self, connection: sa.Connection) -> None:
-        """Raise CommitUnknown if the server has warned that the commit may not be on its standby."""
+        """Check a transaction after its COMMIT, and raise an error if its outcome cannot be trusted.
+
+        PostgreSQL raises CommitUnknown if the commit may not have reached the synchronous standby. SQLite raises
+        `LocksLost` if the process lost its file locks during a read.
+        """
         ...
 
     def notify(self, connection: sa.Connection, topics: Collection[str]) -> None:
-        """Tell listeners of changed topics: now, or in a transaction when that commits."""
+        """Notify listeners that topics have changed: at commit if a transaction is open, and otherwise immediately."""
         ...
 
     def listener(self, connection: sa.Connection) -> Listener | None:
-        """Make a listener of a connection that nothing else uses. Return None if it cannot be one."""
+        """Return a `Listener` that takes over a dedicated connection, or None if the connection cannot listen."""
         ...
 
     def insert(self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]) -> Rows:
-        """Run an INSERT for one or many rows, which have the same columns."""
+        """Run an INSERT for one or more rows, which must all have the same columns."""
         ...
 
     def update_and_insert(
@@ -258,7 +289,7 @@ class Backend(Protocol):
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
     ) -> Rows:
-        """Run an UPDATE and then, if it has changed as many rows as there are to insert, an INSERT."""
+        """Run an UPDATE, and then run an INSERT if the UPDATE changed exactly `len(rows)` rows."""
         ...
 
     def update_each(
@@ -269,7 +300,11 @@ class Backend(Protocol):
         by_number: Mapping[int, Sequence[Any]],
         shared: Mapping[str, Any],
     ) -> Rows:
-        """Run an UPDATE that gives each row its own values for the columns `names`, and all rows the `shared` ones."""
+        """Update several rows, each with different values.
+
+        `by_number` maps each row's number to its new values for the columns `names`. The values in `shared` are written
+        to every row.
+        """
         ...
 
     def insert_new(self, table: sa.Table, *key: str) -> sa.Insert:
@@ -277,27 +312,27 @@ class Backend(Protocol):
         ...
 
     def translate(self, error: Exception, phase: Phase) -> RecoveryError:
-        """Return the error of the contract for an error of the driver."""
+        """Return the RecoveryError that corresponds to a driver error."""
         ...
 
     def is_retryable(self, error: BaseException) -> bool:
-        """Whether the transaction was rolled back for a reason that a second try does not meet, such as a deadlock."""
+        """Return whether an error is transient, such as a deadlock, so that retrying the transaction may succeed."""
         ...
 
 
 def original(error: BaseException) -> BaseException:
-    """Return the driver's error, if SQLAlchemy has wrapped one."""
+    """Return the driver error that a SQLAlchemy error wraps. Any other error is returned unchanged."""
     return error.orig if isinstance(error, DBAPIError) and error.orig is not None else error
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return PostgreSQL's code for an error of any of its drivers."""
+    """Return the SQLSTATE code of a PostgreSQL error from any supported driver, or None if the error has no code."""
     driver = original(error)
     return getattr(driver, "sqlstate", None) or getattr(driver, "pgcode", None)
 
 
 def reported(error: BaseException, field: Literal["message_detail", "source_function"]) -> str | None:
-    """Return a field of PostgreSQL's report of an error, from any of its drivers."""
+    """Return a diagnostic field of a PostgreSQL error from any supported driver, or None if the field is missing."""
     driver = original(error)
     if (diag := getattr(driver, "diag", None)) is not None:
         return getattr(diag, field, None)
@@ -306,9 +341,12 @@ def reported(error: BaseException, field: Literal["message_detail", "source_func
 
 
 def unwrapped(error: Exception) -> Exception:
-    """Return the caller's own exception, if it came while SQLAlchemy prepared a statement and was wrapped for that."""
-    own = error.orig if type(error) is StatementError else None
-    return own if isinstance(own, Exception) and not is_database_error(own) else error
+    """Return the application exception that SQLAlchemy wrapped in a StatementError while preparing a statement.
+
+    Any other error is returned unchanged.
+    """
+    wrapped = error.orig if type(error) is StatementError else None
+    return wrapped if isinstance(wrapped, Exception) and not is_database_error(wrapped) else error
 
 
 def is_database_error(error: BaseException) -> bool:
@@ -320,13 +358,16 @@ def is_database_error(error: BaseException) -> bool:
 
 
 def _code_of(error: BaseException) -> str | None:
-    """Return PostgreSQL's or SQLite's code for an error, as people read it."""
+    """Return a readable code for a database error, such as "SQLSTATE 23505" or "SQLITE_BUSY", or None."""
     state = sqlstate(error)
     return f"SQLSTATE {state}" if state else getattr(error, "sqlite_errorname", None)
 
 
 def safe_details(error: BaseException) -> str:
-    """Describe a database error by the driver's class, its code and its constraint. Its text may quote rows."""
+    """Describe a database error using only its class, error code and constraint name.
+
+    The error's message is omitted, because it may contain row data.
+    """
     driver: Any = original(error)
     if type(driver.__cause__).__module__.startswith("asyncpg"):
         driver = driver.__cause__
@@ -339,41 +380,45 @@ def safe_details(error: BaseException) -> str:
 
 
 def remove_values(error: BaseException) -> None:
-    """Remove parameters and row contents from an error: it becomes a cause, and a log may show it.
+    """Strip statement parameters and row data from a database error, in place.
 
-    SQLAlchemy prints the parameters. PostgreSQL names the values of a row that breaks a constraint. The error
-    of a trigger can say anything.
+    The error becomes the cause of another exception, and so may be logged. Data can get into it in three ways:
+    SQLAlchemy prints the parameters, PostgreSQL quotes the row that violated a constraint, and a trigger can raise any
+    message.
     """
     if isinstance(error, StatementError):
         error.hide_parameters = True
     driver = original(error)
     cause: Any = driver.__cause__
-    sentence = None
+    message = None
     if (diag := getattr(driver, "diag", None)) is not None:
-        sentence = _without_values(diag.message_primary, diag.sqlstate, diag.context)
+        message = _without_values(diag.message_primary, diag.sqlstate, diag.context)
     elif type(cause).__module__.startswith("asyncpg") and getattr(cause, "sqlstate", None):
-        sentence = _without_values(cause.args[0], cause.sqlstate, cause.context)
-        if cause.sqlstate != DEPENDENT_OBJECTS:  # This one names tables and views, and no values.
+        message = _without_values(cause.args[0], cause.sqlstate, cause.context)
+        if cause.sqlstate != DEPENDENT_OBJECTS:  # This error's detail names tables and views, but no values.
             cause.detail = None
         vars(driver)["detail"] = cause.hint = None
-        cause.args = (sentence,)
+        cause.args = (message,)
     elif getattr(driver, "sqlite_errorname", None) == "SQLITE_CONSTRAINT_TRIGGER":
-        sentence = "A trigger refused the statement."
-    if sentence is not None:
-        driver.args = (sentence,)
+        message = "A trigger refused the statement."
+    if message is not None:
+        driver.args = (message,)
         if driver is not error:
-            error.args = (f"({type(driver).__module__}.{type(driver).__name__}) {sentence}",)
+            error.args = (f"({type(driver).__module__}.{type(driver).__name__}) {message}",)
 
 
-def _without_values(sentence: str | None, sqlstate: str | None, context: str | None) -> str | None:
-    """Return PostgreSQL's sentence, unless it comes from a function, or quotes a value as those of class 22 do."""
+def _without_values(message: str | None, sqlstate: str | None, context: str | None) -> str | None:
+    """Return a PostgreSQL error message, or a placeholder if the message may contain stored data.
+
+    That is the case for errors raised inside a function, and for data exceptions (SQLSTATE class 22).
+    """
     if context or (sqlstate or "").startswith("22"):
         return f"SQLSTATE {sqlstate}. The message may quote stored data: read it in the server's log."
-    return sentence
+    return message
 
 
 def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError:
-    """Return the error of the contract for an error of SQLAlchemy or of the driver."""
+    """Return the RecoveryError that corresponds to a SQLAlchemy or driver error."""
     remove_values(error)
     if isinstance(error, RecoveryError):
         return error
@@ -386,7 +431,10 @@ def translate(backend: Backend, error: Exception, phase: Phase) -> RecoveryError
 
 
 def unknown_failure(error: BaseException) -> StatementFailed:
-    """Name an error by its class and its code. Its text may quote stored data."""
+    """Return a StatementFailed for an unrecognized database error.
+
+    It includes only the error's class and code, because the original message may contain stored data.
+    """
     code = _code_of(error)
     name = f"{type(error).__name__}, {code}" if code else type(error).__name__
     return StatementFailed(f"A database statement failed ({name}). Nothing was changed.")

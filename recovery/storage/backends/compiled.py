@@ -1,8 +1,10 @@
-"""Statements of Core that are compiled once, and run by the driver.
+"""Compile SQLAlchemy Core statements once, and execute them directly on the driver.
 
-SQLAlchemy takes longer to run a cached statement than SQLite does. It is left out only where nobody can miss it: see
-`Begin.is_unobserved`. A statement is compiled when the same object comes a second time, so one that is built for each
-call goes through SQLAlchemy and its cache.
+SQLAlchemy's overhead for a cached statement is greater than the time SQLite needs to run it. SQLAlchemy is bypassed
+only if nothing logs or listens to statements: see `Begin.is_unobserved`.
+
+A statement is compiled here the second time that the same object is executed. Statements that are rebuilt for each call
+therefore go through SQLAlchemy and its cache.
 """
 
 from __future__ import annotations
@@ -18,11 +20,14 @@ from recovery.storage.backends.base import BEGIN_OPTION, Rows
 
 Parameters = Mapping[str, Any]
 Answer = tuple[Sequence[Sequence[Any]], int]
-"""The rows of a statement, and how many it has written."""
+"""The rows that a statement returned, and its row count."""
 
 
 class Compiled:
-    """The text of a statement for one database, with its parameters in order. It must not refer to the statement."""
+    """A statement compiled for one database: its SQL text, and the order and defaults of its parameters.
+
+    It must not hold a reference to the original statement, which is its key in a weak dictionary.
+    """
 
     def __init__(self, compiled: Any, columns: sa.ColumnCollection[str, Any]) -> None:
         binds = {name: bind for bind, name in compiled.bind_names.items()}
@@ -30,14 +35,14 @@ class Compiled:
         self.text: str = compiled.string
         self.encoded = self.text.encode()
         self.columns = tuple(map(str, columns.keys()))
-        self.booleans = [at for at, column in enumerate(columns) if isinstance(column.type, sa.Boolean)]
+        self.booleans = [index for index, column in enumerate(columns) if isinstance(column.type, sa.Boolean)]
         self._names: list[str] = list(compiled.positiontup)
         self._defaults = {name: bind.effective_value for name, bind in binds.items() if not bind.required}
         processors = {name: bind.type.dialect_impl(dialect).bind_processor(dialect) for name, bind in binds.items()}
         self._processors = [(name, process) for name, process in processors.items() if process is not None]
 
     def values(self, parameters: Parameters) -> list[Any]:
-        """Return the parameters as the driver takes them."""
+        """Convert named parameters to the positional list that the driver expects."""
         values = {**self._defaults, **parameters}
         for name, process in self._processors:
             values[name] = process(values[name])
@@ -45,7 +50,11 @@ class Compiled:
 
 
 class Driver(NamedTuple):
-    """How a backend runs a compiled statement, with each of some sets of values."""
+    """A backend's hooks for executing compiled statements directly on its driver.
+
+    `can_run` returns whether a connection allows direct execution. `run` executes a statement once for each set of
+    values.
+    """
 
     paramstyle: str
     can_run: Callable[[sa.PoolProxiedConnection], bool]
@@ -53,20 +62,23 @@ class Driver(NamedTuple):
 
 
 _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]] = WeakKeyDictionary()
-"""For each statement that has run, by the driver's style of parameters and their names."""
+"""The cache of compiled forms for each executed statement, keyed by parameter style and parameter names."""
 
 
 def built_once(statement: sa.Executable) -> sa.Executable:
-    """Have a statement compiled at its first run, so that SQLAlchemy does not compile it as well."""
+    """Mark a statement as reusable, so that it is compiled and cached on its first execution instead of its second.
+
+    This saves SQLAlchemy from compiling it as well.
+    """
     _compiled[statement] = {}
     return statement
 
 
 def execute(driver: Driver, connection: sa.Connection, statement: Any, *parameter_sets: Parameters) -> Rows:
-    """Run a statement once for each set of parameters. All sets have the same names."""
+    """Execute a statement once for each set of parameters. All sets must have the same keys."""
     options = connection.get_execution_options()
     if BEGIN_OPTION in options and options[BEGIN_OPTION].is_unobserved and not options.get("schema_translate_map"):
-        compiled = _compiled_once(driver, connection, statement, parameter_sets[0])
+        compiled = _cached_compile(driver, connection, statement, parameter_sets[0])
         pooled = connection.connection
         if compiled is not None and compiled.columns and len(parameter_sets) > 1:
             compiled = None  # `executemany` returns no rows.
@@ -85,7 +97,7 @@ def execute(driver: Driver, connection: sa.Connection, statement: Any, *paramete
     return Rows(tuple(result.keys()), rows, len(rows))
 
 
-def _compiled_once(driver: Driver, connection: sa.Connection, statement: Any, names: Parameters) -> Compiled | None:
+def _cached_compile(driver: Driver, connection: sa.Connection, statement: Any, names: Parameters) -> Compiled | None:
     variants = _compiled.get(statement)
     key = (driver.paramstyle, *names)
     if variants is None:
@@ -98,7 +110,10 @@ def _compiled_once(driver: Driver, connection: sa.Connection, statement: Any, na
 
 
 def _compile(statement: Any, dialect: sa.Dialect, names: list[str]) -> Compiled | None:
-    """Return None if SQLAlchemy has work to do at each run: to expand a list, or to compute a default."""
+    """Compile a statement for direct execution, or return None if it has to go through SQLAlchemy.
+
+    SQLAlchemy is needed if each execution has to expand a list parameter or compute a default value.
+    """
     compiled = statement.compile(dialect=dialect, column_keys=names)
     if compiled.post_compile_params or compiled.literal_execute_params or compiled.prefetch:
         return None

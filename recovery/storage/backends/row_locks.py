@@ -1,4 +1,4 @@
-"""Lock a row by upserting it, or with a short timeout."""
+"""Helpers for row locks: lock a row by upserting it, or try to acquire a lock with a short timeout."""
 
 from __future__ import annotations
 
@@ -20,14 +20,21 @@ SWAP_TIMEOUT: Final = sa.text(
 
 @cache
 def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
-    """Return an INSERT that locks a row that exists already, and writes only `column` to it. It returns all rows."""
+    """Return an upsert statement that inserts each row, or locks it if it already exists.
+
+    Only `column` is updated in an existing row. The statement returns both the inserted and the existing rows.
+    """
     insert = sqlite.insert(table) if dialect == "sqlite" else postgresql.insert(table)
     changes = {column: insert.excluded[column]}
     return insert.on_conflict_do_update(index_elements=list(table.primary_key), set_=changes).returning(*table.c)
 
 
 def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: int) -> bool:
-    """Call `lock`, and undo it if it has to wait longer. On SQLite a writer has all locks already."""
+    """Call `lock` in a savepoint with a lock timeout of `wait_ms`, and return whether it succeeded.
+
+    After a timeout, the savepoint is rolled back. On SQLite, this returns True without calling `lock`, because a writer
+    already holds the lock on the whole database.
+    """
     if connection.dialect.name == "sqlite":
         return True
     try:

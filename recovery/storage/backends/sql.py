@@ -1,4 +1,4 @@
-"""SQL that is written differently for the two databases."""
+"""SQL constructs that compile differently on SQLite and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sqlalchemy.sql.functions import FunctionElement
 
 
 class server_time(FunctionElement[float]):  # noqa: N801 - a SQL function
-    """The clock of PostgreSQL, in seconds since the epoch. NULL on SQLite."""
+    """The PostgreSQL server's current time, in seconds since the epoch. It compiles to NULL on SQLite."""
 
     type = sa.Double()
     inherit_cache = True
@@ -18,7 +18,7 @@ class server_time(FunctionElement[float]):  # noqa: N801 - a SQL function
 
 @compiles(server_time, "postgresql")
 def _postgresql_time(*_: Any, **__: Any) -> str:
-    # now() would stand still from the start of the transaction, and accept a lease that ended during a lock wait.
+    # now() is fixed at the start of the transaction, so it would accept a lease that expired during a lock wait.
     return "date_part('epoch', clock_timestamp())"
 
 
@@ -28,9 +28,10 @@ def _sqlite_time(*_: Any, **__: Any) -> str:
 
 
 class json_values(FunctionElement[str]):  # noqa: N801 - a SQL function
-    """The values of a JSON array, as texts: `column IN (SELECT value FROM json_values(:list))`.
+    """A table-valued SQL function that returns the elements of a JSON array as text.
 
-    A list of bound parameters takes ten times as long, and makes a new statement for each length.
+    Use it as `column IN (SELECT value FROM json_values(:list))`. A list of bound parameters would be ten times slower,
+    and would produce a different statement for each list length.
     """
 
     inherit_cache = True
@@ -47,7 +48,7 @@ def _sqlite_values(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class byte_length(FunctionElement[int]):  # noqa: N801 - a SQL function
-    """The size of a text in bytes."""
+    """A SQL function that returns the length of a string in bytes."""
 
     type = sa.Integer()
     inherit_cache = True
@@ -60,7 +61,10 @@ def _byte_length(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class rounded_down(FunctionElement[int]):  # noqa: N801 - a SQL function
-    """The whole part of a number that is not negative. A cast alone would round on PostgreSQL."""
+    """A SQL function that rounds a non-negative number down to an integer.
+
+    A plain cast is not enough, because PostgreSQL would round to the nearest integer.
+    """
 
     type = sa.BigInteger()
     inherit_cache = True
@@ -73,10 +77,10 @@ def _rounded_down(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class is_any(FunctionElement[bool]):  # noqa: N801 - a SQL function
-    """`column IN (subquery)`, in a form that PostgreSQL cannot turn into a join.
+    """The condition `column IN (subquery)`, written so that PostgreSQL cannot turn it into a join.
 
-    If autovacuum saw a table while all its rows were uncommitted or deleted, PostgreSQL expects one row in it, and
-    begins a join by reading all of it.
+    A join can get a bad plan. If autovacuum analyzed a table while all its rows were uncommitted or deleted, PostgreSQL
+    estimates that the table has one row, and scans all of it.
     """
 
     inherit_cache = True
@@ -89,10 +93,10 @@ def _is_any(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
-    """`column = value`, in a form that leaves PostgreSQL only one plan: to look the value up in the column's index.
+    """The condition `column = value`, written so that PostgreSQL has to look the value up in the column's index.
 
-    After `=`, a plan that was made for a small table may read all of it, to join it or to have it in another order.
-    To get rows in order, sort by the column first.
+    With a plain `=`, a plan that was cached while the table was small may scan the whole table, for a join or for a
+    sort order. If the query needs ordered rows, put this column first in ORDER BY.
     """
 
     inherit_cache = True
@@ -105,7 +109,10 @@ def _is_same(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class text_after(FunctionElement[str]):  # noqa: N801 - a SQL function
-    """`text_after(text, start)` is what stands between `start` and the next double quote, or NULL."""
+    """A SQL function that extracts the part of `text` between `start` and the next double quote.
+
+    Call it as `text_after(text, start)`. It returns NULL if there is no such part.
+    """
 
     type = sa.Text()
     inherit_cache = True

@@ -1,1 +1,1 @@
-"""How the tables reach a revision: by our own Alembic, or by the application's."""
+"""Run schema upgrades, either with the library's own Alembic setup or from the application's Alembic."""

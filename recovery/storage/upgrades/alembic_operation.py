@@ -1,4 +1,7 @@
-"""The call of `alembic_upgrade`, as an operation of Alembic's autogenerate. Importing this loads Alembic."""
+"""The Alembic operation that makes autogenerate write a call to `alembic_upgrade`.
+
+Importing this module loads Alembic.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,17 @@ from alembic.operations import MigrateOperation
 
 
 class UpgradeRecoveryTables(MigrateOperation):
-    """Brings the tables of recovery to a revision. Of the keyword `arguments`, those that are None are left out."""
+    """An Alembic operation that upgrades recovery's tables to a revision.
+
+    It is rendered as a call to `alembic_upgrade` with the keyword `arguments`, omitting any whose value is None.
+    """
 
     def __init__(self, revision: str, arguments: Mapping[str, str | None]) -> None:
         self.revision = revision
         self.arguments = {name: value for name, value in arguments.items() if value is not None}
 
     def to_diff_tuple(self) -> tuple[str, str]:
-        """What `alembic check` prints."""
+        """Return the description of this operation that `alembic check` prints."""
         return "upgrade_recovery_tables", self.revision
 
 

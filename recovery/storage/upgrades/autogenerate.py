@@ -1,4 +1,4 @@
-"""For the `env.py` of an application that keeps its own tables, with its own Alembic, in the queue's database."""
+"""Helpers for the Alembic `env.py` of an application that keeps its own tables in the queue's database."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ def alembic_filter(
     In `env.py`, the tables are recognized in any schema. You need `schema` only with Alembic's `compare_metadata`,
     which does not run `env.py`.
     """
-    sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
+    table_sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
 
     def is_included(name: str | None, type_: Any, parent_names: Any) -> bool:
-        if type_ == "table" and any(_is_ours(tables, name, parent_names.get("schema_name")) for tables in sets):
+        if type_ == "table" and any(_is_ours(tables, name, parent_names.get("schema_name")) for tables in table_sets):
             return False
         return include_name is None or include_name(name, type_, parent_names)
 
@@ -69,7 +69,7 @@ def alembic_autogenerate(*, schema: str | None = None, table_prefix: str = "") -
         _refuse_same_names(context, tables)
         if directives:
             _add_call(context, tables, directives[-1], {"schema": schema, "table_prefix": table_prefix or None})
-        if own_hook is not None:  # After ours, because it may drop a revision that is empty.
+        if own_hook is not None:  # The application's hook runs last, because it may discard an empty revision.
             own_hook(context, revision, directives)
 
     opts["process_revision_directives"] = add_call
@@ -79,25 +79,31 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
     from recovery.storage.upgrades.alembic_operation import UpgradeRecoveryTables
 
     assert migration.connection is not None
-    # A developer's database may be ahead of the history: after `recovery migrate`, or a revision that was deleted.
-    reached = min(stored_revision(migration.connection, tables) or "", _reached_by_history(migration, tables))
+    # A developer's database may be ahead of the scripts, after `recovery migrate` or after a script was deleted.
+    reached = min(stored_revision(migration.connection, tables) or "", _highest_revision_in_scripts(migration, tables))
     if reached < VERSION:
-        # A downgrade leaves the tables. The call is last, because a statement of the application that waits while
-        # our tables are locked can be in a deadlock.
+        # No downgrade is generated, so a downgrade keeps the tables. The call comes last, because an application
+        # statement that waits for a lock while recovery's tables are locked could deadlock.
         call = UpgradeRecoveryTables(VERSION, arguments | {"from_revision": reached or None})
         script.upgrade_ops_list[-1].ops.append(call)
 
 
-def _reached_by_history(migration: MigrationContext, tables: Tables) -> str:
-    """Return the highest revision of ours that a revision of the application asks for, for these tables."""
+def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) -> str:
+    """Return the highest revision to which the application's migration scripts upgrade these tables.
+
+    Returns an empty string if none of the scripts calls `alembic_upgrade` for them.
+    """
     files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
     calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))
-    revisions = (_literal(call.get("revision")) for call in calls if _is_for(call, tables, migration))
+    revisions = (_literal(call.get("revision")) for call in calls if _may_refer_to(call, tables, migration))
     return max((revision for revision in revisions if isinstance(revision, str)), default="")
 
 
 def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
-    """Yield the arguments of each call of `alembic_upgrade` in a file, by name. None stands for `**`."""
+    """Yield the arguments of each `alembic_upgrade` call in a Python file, as AST nodes by parameter name.
+
+    A `**kwargs` argument has the key None.
+    """
     source = file.read_bytes()
     for node in ast.walk(ast.parse(source)) if b"alembic_upgrade" in source else ():
         if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "alembic_upgrade":
@@ -105,8 +111,11 @@ def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
             yield positional | {keyword.arg: keyword.value for keyword in node.keywords}
 
 
-def _is_for(call: dict[str | None, ast.expr], tables: Tables, migration: MigrationContext) -> bool:
-    """Whether a call can mean these tables. An argument that is computed may have any value."""
+def _may_refer_to(call: dict[str | None, ast.expr], tables: Tables, migration: MigrationContext) -> bool:
+    """Return whether an `alembic_upgrade` call could refer to these tables.
+
+    An argument that is not a literal is assumed to match.
+    """
     assert migration.connection is not None
     own = {"schema": tables.schema or "", "table_prefix": tables.prefix}
     defaults = own if None in call else {"schema": None, "table_prefix": ""}
@@ -133,7 +142,11 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
 
 
 def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
-    """A table of the same name in a schema without our version table is the application's."""
+    """Return whether a table belongs to recovery.
+
+    A table with one of recovery's names belongs to the application if its schema does not contain recovery's version
+    table.
+    """
     is_former = name in [tables.prefix + former for former in release_905cba8.DROPPED]
     if name not in _names(tables) and not is_former:
         return False

@@ -1,7 +1,8 @@
-"""Convert the tables of release 905cba8, which are keyed by task id, into those of revision 0001.
+"""Convert the tables of the first release (905cba8), which are keyed by task id, to revision 0001.
 
-This cannot be a revision, because that release had a 0001 of its own. Like a revision, it names every column itself.
-The rows never leave the database, so the memory needed does not depend on their number.
+This conversion cannot be an Alembic revision, because that release had a different revision named 0001. Like a
+revision, it spells out every column instead of using the current table definitions. Rows are copied inside the
+database, so memory use does not depend on their number.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ NUMBER_MAX: Final = 2**63 - 1
 REPLACED: Final = ("journal", "outbox", "tasks", "inbox", "receipts")
 DROPPED: Final = ("effects", "fence_floor")
 
-# In the statements, {p} is the prefix of the tables, and {old} that of the old ones once they are renamed.
+# In the statements, {p} is the table prefix, and {old} is the prefix of the renamed old tables.
 WORDS: Final = {
     "sqlite": {"now": "(julianday('now') - 2440587.5) * 86400", "greatest": "max", "as_json": "json_quote"},
     "postgresql": {"now": "extract(epoch FROM clock_timestamp())", "greatest": "greatest", "as_json": "to_json"},
 }
 BEFORE: Final = {
-    # Without the first, the application's own views and foreign keys would follow the renamed tables.
+    # Without legacy_alter_table, the application's views and foreign keys would follow the renamed tables.
     "sqlite": ("PRAGMA legacy_alter_table = ON", "PRAGMA cache_size = -32768"),
     "postgresql": (
-        # Otherwise each batch may read the whole tables.
+        # Without these planner settings, each batch may scan the tables in full.
         *(
             f"SET LOCAL {name} = off"
             for name in ("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan")
@@ -57,8 +58,8 @@ FOR_EACH_BATCH: Final = (
         t.lease_until, t.ended_at, t.last_error
     FROM {old}tasks t
     WHERE {batch}""",
-    # The result is cut out of the reply, so that the reply keeps its bytes: 26 characters stand before it, and the
-    # status and 90 more after it.
+    # The result is extracted from the stored reply as a substring, so that the rebuilt reply is byte-identical.
+    # It is preceded by 26 characters, and followed by the status and 90 more characters.
     """INSERT INTO {p}outbox (number, result, recipient, state, available_at, attempts, fence, owner, claimed_at,
         lease_until, ended_at, last_error)
     SELECT t.arrival,
@@ -80,10 +81,10 @@ FINISH: Final = (
     FROM {old}tasks t JOIN {old}journal e ON e.task_id = t.task_id
         LEFT JOIN {old}journal c ON c.task_id = e.task_id AND c.fence = e.fence AND c.to_state = e.from_state
     WHERE e.from_state IN ('running', 'sending') AND e.to_state = 'pending'""",
-    # A receipt now also says that its effect was applied. The two were always stored together.
+    # A receipt now also implies that its effect was applied. The two were always stored together.
     """INSERT INTO {p}receipts (reply_id, content_hash, payload, received_at)
     SELECT reply_id, content_hash, coalesce(payload, ''), received_at FROM {old}receipts""",
-    # The fences of new tasks, and the retention, begin at this entry.
+    # This entry sets the first fence of new tasks, and the start of the retention period.
     """INSERT INTO {p}journal (number, subject, fence, attempt, owner, claimed_at, ended_at, reason)
     VALUES (0, 'upgrade', {floor}, 0, '', {now}, {now}, '')""",
     *(f"DROP TABLE {{p}}{name}" for name in DROPPED),
@@ -101,7 +102,10 @@ AFTER: Final = {
 
 
 def has_tables(connection: sa.Connection, prefix: str) -> bool:
-    """Whether the tables are those of this release. The name of their revision cannot say that."""
+    """Return whether the database has the tables of the first release (905cba8).
+
+    This inspects the columns, because the stored revision is ambiguous: that release had its own revision 0001.
+    """
     inspector = sa.inspect(connection)
     if not all(inspector.has_table(prefix + name) for name in ("recovery_version", "inbox")):
         return False
@@ -111,7 +115,10 @@ def has_tables(connection: sa.Connection, prefix: str) -> bool:
 def convert(
     context: MigrationContext, prefix: str, create_tables: Callable[[], None], report: Callable[[str], object]
 ) -> None:
-    """Convert the tables in the open transaction, or print the statements. `create_tables` runs revision 0001."""
+    """Convert the first release's tables to revision 0001 in the open transaction, or print the SQL in offline mode.
+
+    `create_tables` is a callback that runs revision 0001.
+    """
     dialect = context.dialect.name
     old = f"{prefix}recovery_old_"
     floor = f"(SELECT coalesce(max(floor), 0) FROM {prefix}fence_floor)"
@@ -130,7 +137,7 @@ def convert(
 
 
 def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
-    """Yield the numbers between which each batch lies, and report it once it is converted."""
+    """Yield the range of task numbers for each batch as `(after, last)`, and report progress after each batch."""
     total = connection.exec_driver_sql(f"SELECT count(*) FROM {tasks}").scalar_one()
     report(f"Converting {total:,} tasks of release 0.1.0 (schema 0002).")
     after = -1

@@ -1,7 +1,8 @@
-"""Run the revisions in `migrations/`, or print their statements.
+"""Run the revisions in `migrations/`, or generate their SQL.
 
-An application's own Alembic may be running. So this leaves `alembic.op` and `alembic.context` alone, which are global,
-and gives each revision an `op` of its own. Import it only when it is needed: Alembic is slow to load.
+The application's own Alembic may be running at the same time. This module therefore does not use the global
+`alembic.op` and `alembic.context`, and injects a separate `op` into each revision. Import this module lazily, because
+Alembic is slow to load.
 """
 
 from __future__ import annotations
@@ -31,12 +32,15 @@ REBUILDS_TASKS: Final = "0007"
 
 
 def options(tables: Tables) -> dict[str, Any]:
-    """What Alembic and the revisions must know about the tables."""
+    """Return the Alembic context options for these tables, such as the version table's name and the table prefix."""
     return {"version_table": tables.version.name, "transactional_ddl": True, "table_prefix": tables.prefix}
 
 
 def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, target: str, report: Report) -> None:
-    """Bring the tables from the revision `stored` to `target`, in the open transaction and inside of `exclusively`."""
+    """Upgrade the tables from the revision `stored` to `target`.
+
+    The caller must have an open transaction, and hold the migration lock (see `exclusively`).
+    """
     scripts = _scripts()
     start = start_of(connection, tables, stored)
     migration = _context(scripts, tables, start, target, connection=connection)
@@ -46,7 +50,10 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
 
 
 def statements(dialect: str, tables: Tables, start: str | None, target: str, is_transaction: bool) -> str:
-    """Return the SQL of the same. Without `is_transaction`, it has no BEGIN and COMMIT."""
+    """Return the SQL that upgrades the tables from `start` to `target`.
+
+    The SQL includes BEGIN and COMMIT only if `is_transaction` is set.
+    """
     scripts = _scripts()
     text = io.StringIO()
     migration = _context(scripts, tables, start, target, dialect=dialect, text=text, transactional_ddl=is_transaction)
@@ -60,7 +67,11 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
-    """Return the revision to begin at. Some tables of 905cba8 call theirs 0001."""
+    """Return the revision that an upgrade starts from.
+
+    This is normally `stored`. The first release's tables are detected by their columns instead, because they may be
+    labelled 0001, which is also the name of a current revision.
+    """
     is_905cba8 = connection is not None and release_905cba8.has_tables(connection, tables.prefix)
     return release_905cba8.REVISION if is_905cba8 else stored
 
@@ -73,7 +84,7 @@ def run(
     target: str,
     report: Report,
 ) -> None:
-    """Run the steps of a context, which lead from `start` to at most `target`."""
+    """Run the migration steps that are configured in `migration`, which lead from `start` to at most `target`."""
     connection = None if migration.as_sql else migration.connection
     if migration.dialect.name == "postgresql":
         if start is None:
@@ -82,36 +93,44 @@ def run(
             migration.execute(postgresql_migrations.lock_tables(names))
     elif connection is not None and start is not None and start < REBUILDS_TASKS <= target:
         _refuse_foreign_keys(connection, tables)
-    _give_op(scripts.walk_revisions(), migration)
-    with _pragmas_kept(connection):
+    _inject_op(scripts.walk_revisions(), migration)
+    with _restoring_pragmas(connection):
         if start == release_905cba8.REVISION:
             release_905cba8.convert(migration, tables.prefix, scripts.get_revision("0001").module.upgrade, report)
-        if start is not None and _first(start) != target:
-            report(f"Applying the revisions after {_first(start)}.")
+        if start is not None and _scripts_start(start) != target:
+            report(f"Applying the revisions after {_scripts_start(start)}.")
         migration.run_migrations()
 
 
 def _create_schema(migration: MigrationContext, connection: sa.Connection | None, tables: Tables) -> None:
-    # Even with IF NOT EXISTS, the statement needs a right that the owner of a schema may lack.
+    # Even with IF NOT EXISTS, CREATE SCHEMA needs a privilege that the schema's owner may lack.
     if tables.schema if connection is None else postgresql_migrations.lacks_schema(connection, tables.schema):
         migration.execute(f'CREATE SCHEMA IF NOT EXISTS "{tables.schema}"')
 
 
 def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target: str) -> list[str]:
-    """Name the tables that the revisions mention, also as part of an index's name. No revision has to declare them."""
+    """Return the names of the tables that the pending revisions modify.
+
+    The revisions' SQL is searched for each table name, including within index names, so that revisions do not have to
+    declare their tables.
+    """
     names = [table.name for table in (*tables.metadata.tables.values(), tables.version)]
     if start == release_905cba8.REVISION:
         return names
     pending = _pending(scripts, start, target)
     text = io.StringIO()
-    _give_op(pending, _context(scripts, tables, start, target, dialect="postgresql", text=text))
+    _inject_op(pending, _context(scripts, tables, start, target, dialect="postgresql", text=text))
     for script in pending:
         script.module.upgrade()
     return [name for name in names if re.search(rf"(?<![a-z]){name}(?![a-z])", text.getvalue())]
 
 
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
-    """If SQLite enforces them, dropping a table deletes the rows that refer to it. No transaction can stop that."""
+    """Raise Misconfigured if SQLite enforces a foreign key that references the tasks or inbox table.
+
+    The upgrade drops and recreates a table, which would delete the referencing rows. Enforcement cannot be turned off
+    inside a transaction.
+    """
     referring = sa.text(
         "SELECT name FROM pragma_foreign_keys, sqlite_master, pragma_foreign_key_list(name) AS reference"
         " WHERE foreign_keys AND type = 'table' AND lower(reference.\"table\") IN (:tasks, :inbox)"
@@ -124,8 +143,11 @@ def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
 
 
 @contextmanager
-def _pragmas_kept(connection: sa.Connection | None) -> Iterator[None]:
-    """On SQLite, the connection may be the application's, with settings of its own."""
+def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
+    """Restore the SQLite pragmas that an upgrade changes when the block ends.
+
+    The connection may belong to the application, which has its own settings.
+    """
     if connection is None or connection.dialect.name != "sqlite":
         yield
         return
@@ -138,13 +160,18 @@ def _pragmas_kept(connection: sa.Connection | None) -> Iterator[None]:
             connection.exec_driver_sql(f"PRAGMA {name} = {value}")
 
 
-def _first(start: str | None) -> str | None:
-    """The revision after which the scripts begin. The tables of 905cba8 are converted to 0001 before."""
+def _scripts_start(start: str | None) -> str | None:
+    """Return the revision after which the migration scripts start.
+
+    This is `start`, except that the first release's tables are converted to revision 0001 before any script runs.
+    """
     return "0001" if start == release_905cba8.REVISION else start
 
 
 def _pending(scripts: ScriptDirectory, start: str | None, target: str) -> list[Script]:
-    return [script for script in scripts.walk_revisions() if (_first(start) or "") < script.revision <= target][::-1]
+    return [script for script in scripts.walk_revisions() if (_scripts_start(start) or "") < script.revision <= target][
+        ::-1
+    ]
 
 
 def _context(
@@ -158,13 +185,13 @@ def _context(
     text: io.StringIO | None = None,
     **more: Any,
 ) -> MigrationContext:
-    """Return a context that runs on a connection, or prints the statements of a dialect into `text`."""
-    if not {_first(start), target} <= {None, *(script.revision for script in scripts.walk_revisions())}:
+    """Return an Alembic context that runs the upgrade on `connection`, or otherwise writes its SQL to `text`."""
+    if not {_scripts_start(start), target} <= {None, *(script.revision for script in scripts.walk_revisions())}:
         raise SchemaMismatch(f"This release knows only the revisions 0001 to {VERSION}.")
     steps = [MigrationStep.upgrade_from_script(scripts.revision_map, s) for s in _pending(scripts, start, target)]
     opts = options(tables) | {"fn": lambda *_: steps} | more
     if connection is None:
-        opts |= {"as_sql": True, "literal_binds": True, "output_buffer": text, "starting_rev": _first(start)}
+        opts |= {"as_sql": True, "literal_binds": True, "output_buffer": text, "starting_rev": _scripts_start(start)}
 
     with _alembic_silenced():
         return MigrationContext.configure(connection, dialect_name=dialect, opts=opts)
@@ -172,7 +199,11 @@ def _context(
 
 @contextmanager
 def _alembic_silenced() -> Iterator[None]:
-    """In the application's log, our revisions would look like its own, and "Generating static SQL" would alarm."""
+    """Suppress Alembic's informational log messages from the current thread while the block runs.
+
+    In the application's log, recovery's revisions would look like the application's own, and the message "Generating
+    static SQL" would be alarming.
+    """
     thread = threading.get_ident()
 
     def is_shown(record: logging.LogRecord) -> bool:
@@ -185,13 +216,13 @@ def _alembic_silenced() -> Iterator[None]:
         ALEMBIC_LOG.removeFilter(is_shown)
 
 
-def _give_op(scripts: Iterable[Script], migration: MigrationContext) -> None:
+def _inject_op(scripts: Iterable[Script], migration: MigrationContext) -> None:
     for script in scripts:
         vars(script.module)["op"] = Operations(migration)
 
 
 def _scripts() -> ScriptDirectory:
-    """Load the revisions anew: from the installed package, or from beside it in a checkout."""
+    """Load a fresh copy of the revision scripts, from inside the installed package or from the root of a checkout."""
     package = Path(__file__).resolve().parents[2]
     for folder in (package / "migrations", package.parent / "migrations"):
         if (folder / "env.py").is_file():

@@ -1,1 +1,1 @@
-"""What is special to PostgreSQL: its connections, notifications and locks."""
+"""The PostgreSQL backend, including its connection handling, notifications and locks."""

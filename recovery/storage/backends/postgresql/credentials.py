@@ -1,4 +1,7 @@
-"""Connect as an application's engine does: with its TLS settings and credentials, translated for libpq."""
+"""Make the queue's own connections use the TLS settings and credentials of the application's engine.
+
+The application may use a different driver, so its connection arguments are translated to libpq options.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ ONLY_FOR_THE_APPLICATION: Final = frozenset(
         *("jit", "timezone", "statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout"),
     }
 )
-"""Arguments and server settings that the queue does not need, or chooses itself."""
+"""Arguments and server settings that are not copied, because the queue does not need them or sets its own."""
 SAME_IN_ASYNCPG: Final = frozenset(
     {"host", "port", "user", "password", "passfile", "service", "target_session_attrs", "krbsrvname", "gsslib"}
 )
@@ -70,7 +73,7 @@ OWN_CODE: Final = (
 
 
 def url_with_arguments(engine: sa.Engine) -> sa.URL:
-    """Return the engine's URL with those of its `connect_args` that a URL can hold."""
+    """Return the engine's URL, extended with any `connect_args` that can be expressed as URL options."""
     url = engine.url
     arguments = sqlalchemy_internals.connect_arguments(engine)
     if arguments is None and not (url.database or url.query):
@@ -78,8 +81,8 @@ def url_with_arguments(engine: sa.Engine) -> sa.URL:
     in_url = _options_in_url(engine)
     options, _ = _for_libpq(engine.dialect, arguments or {})
     added = {name: value for name, value in options.items() if in_url.get(name) != value}
-    if sqlalchemy_internals.connect_listeners(engine.dialect):  # The arguments may be as the last request left them.
-        added = {name: value for name, value in added.items() if name not in _place_arguments(url)}
+    if sqlalchemy_internals.connect_listeners(engine.dialect):  # A listener may have set these for the last request.
+        added = {name: value for name, value in added.items() if name not in _location_arguments(url)}
     if "," in added.get("host", "") and "," not in added.get("port", ","):
         added["port"] = ",".join([added["port"]] * len(added["host"].split(",")))
     return url.difference_update_query(["ssl"] if "sslmode" in added else []).update_query_dict(added)
@@ -90,7 +93,11 @@ def _options_in_url(engine: sa.Engine) -> dict[str, str]:
 
 
 def needs_code(engine: sa.Engine) -> bool:
-    """Whether no URL can say how the engine connects: its code supplies arguments, or a pooler may refuse some."""
+    """Return whether the engine's connection settings cannot be expressed as a URL.
+
+    That is the case if it has a `do_connect` listener or a password function, or has server settings that a pooler may
+    reject.
+    """
     arguments = sqlalchemy_internals.connect_arguments(engine) or {}
     if "options" in _server_options(arguments.get("server_settings") or {}):
         return True
@@ -98,9 +105,9 @@ def needs_code(engine: sa.Engine) -> bool:
 
 
 def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if `engine` requires TLS, and `url` names the same server without choosing an `sslmode`.
+    """Raise Misconfigured if `engine` requires TLS, but `url` points to the same server and has no `sslmode`.
 
-    If the application's code makes the engine's connections, nobody can tell what it requires. Then this warns.
+    If application code creates the engine's connections, its TLS requirements are unknown, so this only logs a warning.
     """
     if "sslmode" in url.query or "PGSSLMODE" in os.environ:
         return
@@ -117,10 +124,11 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
 
 
 def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
-    """Give each new connection of `own` the arguments that `engine` would use then. This keeps no `engine` alive.
+    """Make each new connection of the engine `own` use the current connection arguments of the application's `engine`.
 
-    The application's code runs in `context`, or else in that of the call that connects. If `own` has a URL of its
-    own, the options in that URL win.
+    The application's listeners and password function run in `context`, or in the connecting thread's context if
+    `context` is None. If `has_own_url` is set, the options in the URL of `own` take precedence. No strong reference to
+    `engine` is kept.
     """
     arguments = sqlalchemy_internals.connect_arguments(engine)
     kept = {"options", *own.url.query} if has_own_url else set()
@@ -139,7 +147,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
         try:
             variables = copy_context() if context is None else context.copy()
             current = variables.run(_current_arguments, dialect, record, _marked_copy(arguments))
-        except Exception as error:  # A worker must outlast an outage of whatever issues the passwords.
+        except Exception as error:  # A worker must survive an outage of the service that issues passwords.
             if "sslmode" in kept:
                 with suppress(own_dialect.loaded_dbapi.OperationalError):  # The URL may lack the password.
                     return own_dialect.connect(*positional, **own_arguments)
@@ -149,7 +157,9 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             raise Misconfigured(UNREADABLE_CONTEXT)
         options, dropped = _for_libpq(dialect, current)
         if sqlalchemy_internals.connect_listeners(dialect):
-            dropped += _remove_places(options, engine_url, in_url, keeps_options=_has_engines_options(current))
+            dropped += _remove_location_options(
+                options, engine_url, in_url, keeps_options=_has_unchanged_options(current)
+            )
         if dropped:
             warn_once(f"The queue's own connections do not get your engine's {', '.join(dropped)}. {REMEDY}")
         for removed in (arguments.keys() - current.keys()) | {"ssl"}:  # A listener on all engines may add `ssl` here.
@@ -161,13 +171,16 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
 
 
 class _Unchanged(str):
-    """An argument that no listener has assigned. Its value cannot tell: the last request may have left it there."""
+    """A string subclass that marks a connection argument as not assigned by a `do_connect` listener.
+
+    Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
+    """
 
     __slots__ = ()
 
 
 def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return arguments that listeners may change, in which the options and server settings are `_Unchanged`."""
+    """Copy connection arguments for listeners to modify, marking `options` and the server settings as `_Unchanged`."""
     copied = dict(arguments)
     if isinstance(options := copied.get("options"), str):
         copied["options"] = _Unchanged(options)
@@ -176,17 +189,21 @@ def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
     return copied
 
 
-def _has_engines_options(arguments: Mapping[str, Any]) -> bool:
+def _has_unchanged_options(arguments: Mapping[str, Any]) -> bool:
     settings = arguments.get("server_settings") or {}
     values = (arguments.get("options"), settings.get("role"), settings.get("search_path"))
     return any(values) and all(value is None or isinstance(value, _Unchanged) for value in values)
 
 
-def _remove_places(
+def _remove_location_options(
     options: dict[str, str], url: sa.URL, in_url: Mapping[str, str], *, keeps_options: bool
 ) -> list[str]:
-    """A listener may choose the tables of the current request's tenant, but our connection serves all requests."""
-    names = [name for name in _place_arguments(url) if options.get(name) not in (None, in_url.get(name))]
+    """Remove the options that a `do_connect` listener set to select a server, database or schema.
+
+    A listener may select the current request's tenant, but the queue's connections serve all requests. Returns
+    descriptions of the removed options, for use in a warning.
+    """
+    names = [name for name in _location_arguments(url) if options.get(name) not in (None, in_url.get(name))]
     if keeps_options and "options" in names:
         names.remove("options")
     for name in names:
@@ -196,8 +213,11 @@ def _remove_places(
     return [f"{name} from a do_connect listener" for name in names]
 
 
-def _place_arguments(url: sa.URL) -> list[str]:
-    """Return the arguments that say where the tables are, except those that the URL leaves to a listener."""
+def _location_arguments(url: sa.URL) -> list[str]:
+    """Return the names of the connection arguments that determine where the tables are.
+
+    The host and database arguments are included only if the URL specifies them. Otherwise, a listener may set them.
+    """
     names = ["options"]
     if url.host or "host" in url.query:
         names += ["host", "hostaddr", "port", "service"]
@@ -207,7 +227,11 @@ def _place_arguments(url: sa.URL) -> list[str]:
 
 
 def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, arguments: dict[str, Any]) -> Any:
-    """Connect without `options` if a pooler refuses them. PgBouncer before 1.20 does, even if it ignores asyncpg's."""
+    """Connect, and retry without the `options` startup parameter if a pooler rejects it.
+
+    PgBouncer before 1.20 rejects `options`, even if it is configured to ignore the same settings when asyncpg sends
+    them.
+    """
     import psycopg
 
     try:
@@ -220,7 +244,7 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
 
 
 class _Intercepted(BaseException):
-    """A listener has called `dialect.connect`. The `args` are the positional and the named arguments of that call."""
+    """Raised to capture a listener's call to `dialect.connect`. `args` holds the positional and keyword arguments."""
 
 
 def _intercept(*positional: object, **arguments: object) -> NoReturn:
@@ -228,7 +252,10 @@ def _intercept(*positional: object, **arguments: object) -> NoReturn:
 
 
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Run the application's listeners and its password function, which expect the arguments of its own driver."""
+    """Run the application's `do_connect` listeners and password function, and return the resulting arguments.
+
+    The connection arguments are in the format of the application's driver, because its listeners expect that.
+    """
     positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
     stand_in = copy(dialect)
     vars(stand_in)["connect"] = _intercept
@@ -240,18 +267,21 @@ def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str,
                 break
     except _Intercepted as call:
         positional, arguments = call.args
-    except sa.exc.MissingGreenlet:  # It connects under asyncio, or awaits something else.
+    except sa.exc.MissingGreenlet:  # The listener tried to connect under asyncio, or to await something else.
         warn_once(OWN_CODE)
     if callable(arguments.get("password")):
         arguments["password"] = arguments["password"]()
-    if inspect.iscoroutine(arguments.get("password")):  # It may use a client that belongs to the application's loop.
+    if inspect.iscoroutine(arguments.get("password")):  # It may need the application's event loop.
         arguments.pop("password").close()
         warn_once(ASYNC_PASSWORD)
     return {"dsn": next(iter(positional), None), **arguments}
 
 
 def _for_libpq(dialect: sa.Dialect, arguments: Mapping[str, Any]) -> tuple[dict[str, str], list[str]]:
-    """Return libpq's options for a driver's arguments, and the names of those that cannot be translated."""
+    """Translate a driver's connection arguments to libpq options.
+
+    Returns the options, and the names of any arguments that could not be translated.
+    """
     remaining = {name: value for name, value in arguments.items() if value is not None}
     options = _dsn_options(remaining.pop("dsn", "") or remaining.pop("conninfo", ""))
     dropped = []
@@ -283,13 +313,13 @@ def _dsn_options(dsn: str) -> dict[str, str]:
         import psycopg
     except ImportError:  # Then the queue makes no connections of its own.
         return {}
-    with suppress(psycopg.Error):  # Its text may quote the password.
+    with suppress(psycopg.Error):  # The error message may contain the password.
         return {name: str(value) for name, value in psycopg.conninfo.conninfo_to_dict(dsn).items()}
     raise Misconfigured(f"The queue cannot read the dsn in your engine's connect_args. {REMEDY}")
 
 
 def _tls_options(value: Any) -> dict[str, str]:
-    """Translate asyncpg's `ssl`."""
+    """Translate asyncpg's `ssl` argument to libpq options."""
     if isinstance(value, ssl.SSLContext):
         options = {"sslmode": "require" if value.verify_mode == ssl.CERT_NONE else "verify-full"}
         if value.minimum_version == ssl.TLSVersion.TLSv1_3:
@@ -299,12 +329,15 @@ def _tls_options(value: Any) -> dict[str, str]:
         return {"sslmode": "verify-full", "sslrootcert": ssl.get_default_verify_paths().cafile or "system"}
     if value is False:
         return {"sslmode": "disable"}
-    mode = value if isinstance(value, str) else value.name  # The second is a member of asyncpg's SSLMode.
+    mode = value if isinstance(value, str) else value.name  # Otherwise, it is an asyncpg SSLMode.
     return {"sslmode": mode.replace("_", "-")}
 
 
 def _server_options(settings: Mapping[str, str]) -> dict[str, str]:
-    """Translate asyncpg's `server_settings`: only those that the queue needs, because a pooler may refuse `options`."""
+    """Translate asyncpg's `server_settings` to libpq options.
+
+    Only the settings that the queue needs are kept, because a pooler may reject the `options` parameter.
+    """
     escaped = {
         name: re.sub(r"[\\\s]", r"\\\g<0>", settings[name]) for name in ("role", "search_path") if name in settings
     }

@@ -1,7 +1,9 @@
-"""The statements around an upgrade on PostgreSQL. They need no answer, so `--sql` prints the same that is run.
+"""The locking and setup statements that surround a schema upgrade on PostgreSQL.
 
-Every setting is local to the transaction, which makes it safe behind PgBouncer. The transaction may be the
-application's, so each gets its value back afterwards.
+The upgrade does not depend on their results, so `--sql` can print the same statements that a live upgrade runs.
+
+All settings are local to the transaction, which makes them safe behind PgBouncer. They are also restored after the
+upgrade, because the transaction may belong to the application.
 """
 
 from __future__ import annotations
@@ -17,29 +19,35 @@ from recovery.storage.backends.postgresql.backend import NO_SCHEMA
 from recovery.storage.schema import Tables
 
 WAIT_SECONDS: Final = 60.0
-"""How long to wait for another process that upgrades the same database, or for the users of the tables."""
+"""The longest time to wait for a concurrent upgrade, or for other transactions that are using the tables."""
 MIGRATION_LOCK: Final = 0x7265636F76657279
-"""The bytes of "recovery"."""
+"""The key of the advisory lock for migrations: the ASCII bytes of "recovery"."""
 CHANGED_SETTINGS: Final = (
     *("search_path", "statement_timeout", "lock_timeout"),
-    *("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"),  # See release_905cba8.
+    *("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"),  # For the first release.
 )
 WOULD_DEADLOCK: Final = "RC001"
-"""Our own SQLSTATE: a user of the tables waits for something that this transaction has locked before the upgrade."""
+"""A custom SQLSTATE for an upgrade that would deadlock.
 
-# The rest of the path stays, for tables that an earlier release has created in its first schema.
+It means that another transaction is using the tables while waiting for a lock that this transaction already holds.
+"""
+
+# Put the version table's schema first on the search path. The rest of the path is kept, because an earlier release
+# may have created tables in the path's first schema.
 BESIDE_TABLE: Final = """SELECT set_config(
     'search_path', CAST(relnamespace AS regnamespace) || ', ' || current_setting('search_path'), true
 ) FROM pg_class WHERE oid = to_regclass('{table}')"""
 
-# PostgreSQL cancels an autovacuum only for a lock that has waited for deadlock_timeout, longer than the loop below may
-# wait. So a weak lock comes first, which keeps vacuums out, but no reader or writer.
+# PostgreSQL cancels an autovacuum only after a lock request has waited for deadlock_timeout, which is longer than the
+# loop below may wait. A weak lock is therefore taken first, which blocks vacuums but not readers or writers.
 #
-# Senders lock inbox and then tasks, claims the other way round, so no order of locks is safe. This waits for one table
-# only, while it holds no other, and so is never part of a deadlock. If another is in use, it lets go and begins there.
+# Senders lock inbox before tasks, and claims lock them in the opposite order, so no lock order is safe. The loop waits
+# for only one table, while holding no other exclusive lock, so it cannot deadlock. It locks the remaining tables with
+# NOWAIT. If one of them is in use, it releases its locks and starts again by waiting for that table.
 #
-# A transaction that has already written does hold locks. It must not be waiting when another one looks for a deadlock,
-# which each does once, after deadlock_timeout: the one that looks is the one that is aborted.
+# If the upgrade's transaction has already written, it does hold other locks. Each waiting transaction checks for a
+# deadlock once, after deadlock_timeout, and is aborted if it finds one. The upgrade therefore avoids waiting while
+# another transaction's check is due.
 LOCK_TABLES: Final = """DO $$
 DECLARE
     wanted regclass[] := array_remove(ARRAY[{tables}], NULL);
@@ -82,7 +90,8 @@ BEGIN
 END $$"""
 
 SPLIT: Final = "An earlier upgrade put some of recovery's tables in another schema."
-# A schema with a version table of its own has another queue. Its key's name tells our table from the application's.
+# A schema that has its own version table belongs to another queue, and is skipped. The name of the primary key
+# distinguishes recovery's tables from application tables with the same name.
 STRAYS: Final = sa.text("""SELECT 'ALTER TABLE ' || CAST(stray.relnamespace AS regnamespace) || '.' || stray.relname
     || ' SET SCHEMA ' || CAST(home.relnamespace AS regnamespace) || ';'
 FROM pg_class AS home, pg_class AS stray
@@ -103,19 +112,19 @@ ORDER BY 1""")
 def exclusively(
     execute: Callable[[str], object], dialect: str, schema: str | None, version_table: str = "recovery_version"
 ) -> Iterator[None]:
-    """Keep other upgrades out until the transaction ends.
+    """Acquire the migration lock until the transaction ends, and apply the migration settings while the block runs.
 
-    Meanwhile, a table name without a schema is in `schema`. Without one, it is beside the version table, if the search
-    path finds that.
+    Inside the block, unqualified table names refer to `schema`. If `schema` is None, they refer to the schema of the
+    version table, provided that table is on the search path.
     """
-    if dialect != "postgresql":  # The write lock of SQLite keeps them out.
+    if dialect != "postgresql":  # On SQLite, the write lock already excludes other upgrades.
         yield
         return
     execute(_copy_settings("", "recovery."))
     execute("SET LOCAL statement_timeout = 0")
     execute(f"SET LOCAL lock_timeout = '{WAIT_SECONDS:g}s'")
     execute(f"SELECT pg_advisory_xact_lock({MIGRATION_LOCK})")
-    execute("SET LOCAL lock_timeout = '2s'")  # Claims wait behind a statement that waits for a table.
+    execute("SET LOCAL lock_timeout = '2s'")  # Claims are blocked while a statement waits for a table lock.
     if schema:
         execute(f'SET LOCAL search_path = "{schema}"')
     else:
@@ -130,13 +139,16 @@ def _copy_settings(source: str, target: str) -> str:
 
 
 def lock_tables(names: Sequence[str]) -> str:
-    """Return a statement that locks those of the tables that exist, all or none, without a deadlock."""
+    """Return a statement that locks all the named tables without risking a deadlock. Missing tables are skipped."""
     tables = ", ".join(f"to_regclass('{name}')" for name in names)
     return LOCK_TABLES.format(tables=tables, wait_seconds=f"{WAIT_SECONDS:g}", would_deadlock=WOULD_DEADLOCK)
 
 
 def repair_of_split(connection: sa.Connection, tables: Tables) -> str | None:
-    """Return the statements that move tables back, if an earlier release has created them in another schema."""
+    """Return the SQL that moves misplaced tables into the queue's schema, or None if no table is misplaced.
+
+    An earlier release could create some of the tables in a different schema.
+    """
     if connection.dialect.name != "postgresql":
         return None
     names = [table.name for table in tables.metadata.sorted_tables]
@@ -145,7 +157,10 @@ def repair_of_split(connection: sa.Connection, tables: Tables) -> str | None:
 
 
 def lacks_schema(connection: sa.Connection, schema: str | None) -> bool:
-    """Inside of `exclusively`: whether `schema` has to be created. Raises Misconfigured if no schema can be used."""
+    """Return whether `schema` has to be created. Call this inside an `exclusively` block.
+
+    Raises Misconfigured if there is no usable schema and none can be created.
+    """
     current, exists, may_create = connection.execute(
         sa.text(
             "SELECT current_schema(), EXISTS (SELECT FROM pg_namespace WHERE nspname = :schema),"

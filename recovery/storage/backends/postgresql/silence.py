@@ -1,7 +1,8 @@
-"""End calls to a server that is silent, though its connection is open (clause 10.3).
+"""Time out calls to a server that has stopped responding without closing the connection (clause 10.3).
 
-A frozen server, or a network that drops everything, closes nothing. The server itself ends each statement after 30
-seconds. So if a call waits for longer, nobody is there, and shutting down the socket ends the call with an error.
+A frozen server, or a network that drops all packets, leaves the connection open. A healthy server cancels every
+statement after 30 seconds, so a longer wait means that the server is unreachable. A watchdog thread then shuts down the
+socket, which makes the blocked call raise an error.
 """
 
 from __future__ import annotations
@@ -16,49 +17,52 @@ from typing import Any, Final
 from recovery.storage.forks import call_after_fork
 
 SILENT_SECONDS: Final = 38.0
-"""How long to wait for one answer."""
-LOOK_SECONDS: Final = 1.0
+"""The longest time to wait for the response to one command."""
+CHECK_SECONDS: Final = 1.0
 WAITING: Final = 1
-"""libpq's PQTRANS_ACTIVE: a command was sent, and its answer has not come."""
+"""libpq's PQTRANS_ACTIVE status: a command was sent, and its response has not arrived yet."""
 
-# No lock: a signal handler may raise anywhere, and would leave it locked for ever.
-_asked: dict[int, tuple[Any, float]] = {}
-"""The connections in transactions of the library, and when each has sent its last command, by the driver's id."""
+# There is no lock, because an exception from a signal handler could leave it locked forever.
+_monitored: dict[int, tuple[Any, float]] = {}
+"""The monitored connections and the time at which each sent its last command, keyed by the connection's id."""
 _thread: threading.Thread | None = None
 
 
 def watch(driver: Any) -> None:
-    """Call this when a transaction begins. `driver` is the connection of psycopg."""
+    """Start monitoring a psycopg connection for a server that stops responding. Call this when a transaction begins."""
     global _thread
-    _asked[id(driver)] = driver, time.monotonic()
+    _monitored[id(driver)] = driver, time.monotonic()
     if _thread is None:
-        thread = threading.Thread(target=_look, name="recovery-silence", daemon=True)
+        thread = threading.Thread(target=_run_watchdog, name="recovery-silence", daemon=True)
         thread.start()
         _thread = thread
 
 
 def watch_next(driver: Any) -> None:
-    """Call this before each further command. Does nothing for a connection that is not watched."""
-    if id(driver) in _asked:
-        _asked[id(driver)] = driver, time.monotonic()
+    """Restart a monitored connection's timeout. Call this before each command; it ignores unmonitored connections."""
+    if id(driver) in _monitored:
+        _monitored[id(driver)] = driver, time.monotonic()
 
 
 def forget(driver: Any) -> None:
-    """Call this when the transaction has ended, or may last as long as it likes."""
-    _asked.pop(id(driver), None)
+    """Stop monitoring a connection, because its transaction has ended or should have no time limit."""
+    _monitored.pop(id(driver), None)
 
 
-def _look() -> None:
-    """Run while any connection is watched. Two threads that do this are harmless."""
+def _run_watchdog() -> None:
+    """Run the watchdog thread, which shuts down connections that have waited too long for a response.
+
+    The thread exits when no connection is monitored. It is harmless if a race starts two of these threads.
+    """
     global _thread
     while True:
-        time.sleep(LOOK_SECONDS)
-        if not _asked:
+        time.sleep(CHECK_SECONDS)
+        if not _monitored:
             _thread = None
-            if not _asked:  # Otherwise one has come just now, and has seen this thread.
+            if not _monitored:  # Otherwise, `watch` has just added a connection, and relies on this thread.
                 return
             _thread = threading.current_thread()
-        for driver, since in list(_asked.values()):
+        for driver, since in list(_monitored.values()):
             if time.monotonic() - since > SILENT_SECONDS and driver.pgconn.transaction_status == WAITING:
                 _shut_down(driver)
 
@@ -70,10 +74,10 @@ def _shut_down(driver: Any) -> None:
 
 
 def _reset() -> None:
-    """In a forked child, the thread and its connections belong to the parent."""
+    """Clear the watchdog's state in a forked child, because the thread and the connections belong to the parent."""
     global _thread
     _thread = None
-    _asked.clear()
+    _monitored.clear()
 
 
 call_after_fork(_reset)

@@ -1,8 +1,8 @@
-"""Give compiled statements to psycopg.
+"""Execute compiled statements directly on psycopg.
 
-A statement first runs on a cursor, so psycopg prepares it, unless a pooler is in between, and decides when to forget
-it. From then on it goes straight to psycopg's libpq. That halves the cost of the first statement, which travels with
-BEGIN.
+A statement first runs on a cursor, so that psycopg prepares it (unless there is a pooler) and manages its lifetime.
+Later executions call psycopg's libpq wrapper directly. This halves the cost of a transaction's first statement, which
+is sent together with BEGIN.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from recovery.storage.backends.compiled import Answer, Compiled, Driver
 from recovery.storage.backends.postgresql import sessions, silence
 
 TRANSFORMER: Final = "recovery.transformer"
-"""Where a connection keeps psycopg's converter of parameters and rows."""
+"""The key in `connection.info` for psycopg's `Transformer`, which converts parameters and rows."""
 BINARY: Final = 1
 COMMAND_OK = 1
 TUPLES_OK = 2
 PIPELINE_SYNC = 10
-"""Three of libpq's states of a result."""
+"""`COMMAND_OK`, `TUPLES_OK` and `PIPELINE_SYNC` are libpq result status codes."""
 
 
 @cache
@@ -38,29 +38,32 @@ def _can_run(_: sa.PoolProxiedConnection) -> bool:
 
 
 def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequence[Sequence[Any]]) -> Answer:
-    (values,) = value_sets  # Many rows travel as one JSON text.
+    (values,) = value_sets  # Multiple rows are passed as a single JSON parameter.
     driver: Any = pooled.driver_connection
     psycopg = _psycopg()
     info = pooled.info
     silence.watch_next(driver)
-    # This is a private part, which a test watches. It is empty behind a pooler.
+    # `_prepared._names` is private to psycopg, and a test checks that it still exists. It is empty behind a pooler.
     if names := getattr(getattr(driver, "_prepared", None), "_names", None):
         transformer = info.get(TRANSFORMER) or info.setdefault(TRANSFORMER, psycopg.adapt.Transformer(driver))
         dumped = transformer.dump_sequence(values, [psycopg.adapt.PyFormat.AUTO] * len(values))
         if name := names.get(key := (statement.encoded, transformer.types or ())):
             names.move_to_end(key)
             result = _run_prepared(driver, (name, dumped, transformer.formats), sessions.take_begin(info, driver))
-            return _loaded(result, transformer)
+            return _load_rows(result, transformer)
     with psycopg.RawCursor(driver) as cursor:
         cursor.format = psycopg.pq.Format.BINARY
-        # By default, psycopg would have the server plan it five times first. That takes far longer than to run it.
+        # Prepare it now. By default, the server would first plan it five times, and planning costs more than running.
         if not sessions.execute_first(pooled, cursor, statement.text, values, prepare=True):
             cursor.execute(statement.text, values, prepare=True)
         return cursor.fetchall() if statement.columns else (), cursor.rowcount
 
 
 def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
-    """Return the result of a prepared statement, or raise the first error."""
+    """Execute a prepared statement through libpq, preceded by BEGIN if `with_begin` is set, and return its result.
+
+    If anything fails, the first error is raised.
+    """
     psycopg = _psycopg()
     pgconn = driver.pgconn
     results: list[Any] = []
@@ -74,7 +77,7 @@ def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
     except psycopg.Error as error:
         failure = error
     for result in results:
-        if result.status not in (COMMAND_OK, TUPLES_OK):  # It says why the connection has ended, if it has.
+        if result.status not in (COMMAND_OK, TUPLES_OK):  # Prefer the server's error, which explains a disconnect.
             failure = psycopg.errors.error_from_result(result)
             break
     if failure is not None:
@@ -84,7 +87,7 @@ def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
 
 
 def _begin_and_run(pgconn: Any, query: tuple[Any, ...], results: list[Any]) -> Generator[Any, Any, None]:
-    """Send BEGIN and a statement in one packet, and add their results to the list."""
+    """Send BEGIN and a prepared statement in one round trip, and append their results to `results`."""
     generators = _psycopg().generators
     pgconn.enter_pipeline_mode()
     pgconn.send_query_params(b"BEGIN", None)
@@ -96,7 +99,7 @@ def _begin_and_run(pgconn: Any, query: tuple[Any, ...], results: list[Any]) -> G
     pgconn.exit_pipeline_mode()
 
 
-def _loaded(result: Any, transformer: Any) -> Answer:
+def _load_rows(result: Any, transformer: Any) -> Answer:
     if result.status == COMMAND_OK:
         return (), result.command_tuples
     transformer.set_pgresult(result)

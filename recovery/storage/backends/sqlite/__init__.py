@@ -1,1 +1,1 @@
-"""What is special to SQLite: its file, its locks and its drivers."""
+"""The SQLite backend, including its file handling, locking and driver support."""

@@ -1,8 +1,9 @@
-"""Transactions of the caller on SQLite: where they begin, and that only the caller's COMMIT ends them.
+"""Control when the caller's own SQLite transactions begin, and ensure that only the caller's COMMIT commits them.
 
-A transaction that has read cannot write any more once another one has written. So, like Python's driver, a prepared
-engine begins at the first statement that writes. Unlike the driver, it also begins before DDL and before a SAVEPOINT.
-Before its first write it takes the library's write lock, which still keeps other writers out if SQLite loses its own.
+A SQLite transaction that has read data can no longer write once another connection has written. Like Python's driver, a
+prepared engine therefore delays BEGIN until the first statement that writes. Unlike the driver, it also sends BEGIN
+before DDL and SAVEPOINT statements. Before the first write, it acquires the library's write lock, which keeps other
+writers out even if SQLite loses its own lock.
 """
 
 from __future__ import annotations
@@ -34,23 +35,26 @@ NO_TRANSACTION: Final = (
     "isolation_level=None or autocommit=True from its connections, or send BEGIN in a listener for the event `begin`."
 )
 PATH: Final = "recovery.path"
-"""Where a connection of a prepared engine keeps the name of its file."""
+"""The key in `connection.info` for the path of the database file. It is set only on a prepared engine."""
 
-_older_than_wal: WeakSet[sa.Connection] = WeakSet()
+_opened_before_wal: WeakSet[sa.Connection] = WeakSet()
 _listened_to: WeakSet[sa.Connection] = WeakSet()
 _newer_savepoints: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
-"""For each transaction that is kept open, how many of its open savepoints are newer than that."""
+"""For each transaction protected by `keep_open`, the number of open savepoints that were created after that call."""
 
 
 def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Listens to `before_cursor_execute` on a prepared engine."""
+    """Acquire the write lock and begin a transaction, if necessary, before a statement that writes.
+
+    This is the `before_cursor_execute` event listener of a prepared engine.
+    """
     driver: Any = connection.connection.dbapi_connection
     is_locked = write_lock.locked_log(driver) is not None
     if (is_locked and in_transaction(driver)) or not (write := WRITES.match(statement)) or is_autocommit(connection):
         return
     if PATH in connection.info and not (is_locked or write["savepoint"]):
-        if FILES not in connection.info and connection not in _older_than_wal:
-            _older_than_wal.add(connection)
+        if FILES not in connection.info and connection not in _opened_before_wal:
+            _opened_before_wal.add(connection)
             sa.event.listen(connection, "after_cursor_execute", _lock_after_write)
         if FILES in connection.info or Path(f"{connection.info[PATH]}-wal").exists():
             _lock_for_writing(connection, driver, statement)
@@ -59,9 +63,10 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
 
 
 def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Catch up on a connection that is older than the switch to WAL.
+    """Acquire the locks after a write, on a connection that was opened before the database switched to WAL mode.
 
-    It learns of the switch only by using the file. If it read before its write, it could not wait for other writers.
+    Such a connection detects the switch only when it accesses the file. It cannot check before the write, because a
+    transaction that has read cannot wait for other writers.
     """
     driver: Any = connection.connection.dbapi_connection
     write = WRITES.match(statement)
@@ -72,7 +77,11 @@ def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *
 
 
 def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) -> None:
-    """Wait as long as SQLite would, and fail with the same error: the statement may be the application's own."""
+    """Acquire the library's write lock for a statement in the caller's transaction.
+
+    The statement may be the application's own, so this behaves like SQLite: it waits for the connection's busy timeout,
+    and then raises "database is locked".
+    """
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
 
     def begin(_has_waited: bool) -> bool:
@@ -91,11 +100,14 @@ def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) ->
 
 
 def keep_open(connection: sa.Connection) -> None:
-    """Keep the RELEASE of a savepoint that is open now from committing. For an engine that is not prepared.
+    """Prevent the release of a currently open savepoint from committing the transaction.
 
-    Python's driver sends no BEGIN before a SAVEPOINT. If that came first, it has begun the transaction, and its RELEASE
-    would be a COMMIT. SQLite does not tell whether this is so. But RELEASE ends only the newest savepoint of a name, so
-    a second one of that name is released in its place, and the first one stays until the caller commits or rolls back.
+    This is needed only on an engine that is not prepared. Python's driver sends no BEGIN before a SAVEPOINT, so the
+    savepoint may have started the transaction, in which case its RELEASE acts as a COMMIT. SQLite does not report
+    whether that is so.
+
+    RELEASE ends only the newest savepoint with a given name. The workaround is to create a second savepoint with the
+    same name just before the RELEASE, so that the original stays open until the caller commits or rolls back.
     """
     driver: Any = connection.connection.dbapi_connection
     always_begins = getattr(driver, "autocommit", None) is False or sqlalchemy_internals.has_begin_listener(connection)
@@ -115,7 +127,7 @@ def _on_savepoint(connection: sa.Connection, *_: Any) -> None:
 
 
 def _ends_older_savepoint(connection: sa.Connection, *_: Any) -> bool:
-    """Count the end of a savepoint. Return whether it was open already when `keep_open` was called."""
+    """Record that a savepoint is ending, and return whether it was already open when `keep_open` was called."""
     transaction = connection.get_transaction()
     if transaction not in _newer_savepoints:
         return False

@@ -1,7 +1,8 @@
-"""Try fewer checkpoints while the write-ahead log is large, and shrink it afterwards.
+"""Throttle checkpoints while the write-ahead log is large, and shrink the log afterwards.
 
-Once the log has 1,000 pages, SQLite tries a checkpoint after every commit. Beside a long reader none succeeds, and each
-try may first sort the whole log. So every commit would be slower than the one before.
+Once the log has 1,000 pages, SQLite attempts a checkpoint after every commit. These attempts cannot succeed while a
+long read is open, and each may first sort the whole log. Without throttling, every commit would be slower than the one
+before.
 """
 
 from __future__ import annotations
@@ -22,27 +23,34 @@ RACE_ALSO_FIXED_IN: Final = ((3, 44, 6), (3, 50, 7))
 
 
 def can_lose_commits(version: tuple[int, ...]) -> bool:
-    """Whether a SQLite has the WAL-reset bug, a race between a checkpoint and the write of another connection."""
+    """Return whether a SQLite version has the WAL-reset bug, which can lose commits.
+
+    The bug is a race between a checkpoint and a write on another connection.
+    """
     has_backport = any(version[:2] == fixed[:2] and version >= fixed for fixed in RACE_ALSO_FIXED_IN)
     return version < RACE_FIXED_IN and not has_backport
 
 
 def limit_log(driver: Any) -> None:
-    """Have SQLite cut a large log back when it starts the log anew, unless the application has chosen a limit."""
+    """Make SQLite truncate a large write-ahead log when it reuses it, unless the application has set a size limit."""
     if execute(driver, "PRAGMA journal_size_limit")[0] < 0:
         execute(driver, f"PRAGMA journal_size_limit = {LARGE_BYTES}")
 
 
 @dataclass(slots=True)
 class Checkpoints:
-    """Whether the commits of one connection try a checkpoint."""
+    """Throttles the automatic checkpoints of one connection while the write-ahead log is large."""
 
     _is_paused: bool = False
     _try_at: float = 0.0
     _changes: int = 0
 
     def pace(self, driver: Any, log: str) -> None:
-        """Call this when a transaction of the library begins. SQLite checkpoints only after one that changes rows."""
+        """Turn automatic checkpoints on or off for a write transaction that is about to begin.
+
+        While the log is large, a checkpoint is allowed only once every `PAUSE_SECONDS`. A transaction that changed no
+        rows does not count, because SQLite does not checkpoint after it.
+        """
         now = time.monotonic()
         is_large = False
         if driver.total_changes != self._changes and not self._is_paused:

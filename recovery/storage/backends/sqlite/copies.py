@@ -1,4 +1,7 @@
-"""Copies of a SQLite file. Copying the file itself would miss what is still in the log beside it."""
+"""Back up and restore SQLite databases.
+
+A plain file copy is not enough, because it would miss the commits that are still in the write-ahead log.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ LOCKS_LOST: Final = (
 
 
 def write_copy(engine: sa.Engine, file: Path) -> None:
-    """Write a copy of an open database to a new file. Others can write meanwhile."""
+    """Back up an open database to a new file. Other connections can keep writing during the backup."""
     _create(file)
     part = Path(f"{file}.part")
     pooled = engine.raw_connection()
@@ -34,7 +37,7 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
         if not any(_try_to_copy(pooled.driver_connection, part) for _ in range(TRIES_MAX)):
             raise Busy(LOCKS_LOST)
         sync(part)
-        part.replace(file)  # Until then, the file is empty: a copy that was interrupted is not taken for a whole one.
+        part.replace(file)  # `file` is empty until now, so an interrupted copy cannot pass for a complete one.
         sync(file)
     except BaseException:
         part.unlink(missing_ok=True)
@@ -45,7 +48,10 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
 
 
 def _try_to_copy(driver: Any, file: Path) -> bool:
-    """Copy the database. Return False if SQLite has lost its locks meanwhile, since the copy may mix two states."""
+    """Copy the database to `file`, and return whether the copy is valid.
+
+    It is not valid if SQLite lost its file locks during the copy, because it may then mix old and new pages.
+    """
     os.truncate(file, 0)
     locks.restore_locks()
     try:
@@ -54,7 +60,7 @@ def _try_to_copy(driver: Any, file: Path) -> bool:
             driver.execute("VACUUM INTO ?", (str(file),))
         return not locks.has_lost_locks()
     except Exception:
-        if locks.has_lost_locks():  # Such a mix can look like a damaged file.
+        if locks.has_lost_locks():  # A mix of old and new pages can look like a corrupt file.
             return False
         raise
     finally:
@@ -62,7 +68,7 @@ def _try_to_copy(driver: Any, file: Path) -> bool:
 
 
 def copy_file(url: sa.URL, source: Path, file: Path) -> None:
-    """Write a copy of a database that nobody uses to a new file."""
+    """Copy the database `source`, which must not be in use, to a new file."""
     module = module_of(url)
     _create(file)
     with closing(module.connect(_uri(source, "ro"), uri=True)) as connection:
@@ -73,7 +79,10 @@ def copy_file(url: sa.URL, source: Path, file: Path) -> None:
 
 
 def replace(url: sa.URL, source: Path, target: Path) -> None:
-    """Replace the contents of a database, all or nothing. Raises Busy if anybody has it open."""
+    """Atomically replace the contents of the database `target` with those of `source`.
+
+    Raises Busy if any other connection has `target` open.
+    """
     module = module_of(url)
     create_file(target)
     with (
@@ -83,7 +92,7 @@ def replace(url: sa.URL, source: Path, target: Path) -> None:
     ):
         try:
             connection.execute("PRAGMA locking_mode = EXCLUSIVE")
-            # Leaving WAL needs the file for itself.
+            # Leaving WAL mode succeeds only if no other connection has the file open.
             is_alone = connection.execute("PRAGMA journal_mode = DELETE").fetchone()[0] == "delete"
             if is_alone:
                 make_durable(connection)
@@ -94,7 +103,7 @@ def replace(url: sa.URL, source: Path, target: Path) -> None:
                 raise
             is_alone = False
     if is_alone:
-        Path(f"{target}-journal").unlink(missing_ok=True)  # Emptied, but left by the exclusive mode.
+        Path(f"{target}-journal").unlink(missing_ok=True)  # Exclusive locking mode leaves an empty journal.
     else:
         raise Busy("A program has the database open. Stop all workers and other programs that use it, then try again.")
 

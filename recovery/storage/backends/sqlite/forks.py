@@ -1,8 +1,9 @@
-"""Let a thread wait until no other one uses SQLite.
+"""Delay a fork until no other thread is using SQLite.
 
-A forked child has a copy of SQLite's memory. If another thread was in a transaction, the copy says so for ever, and the
-child waits for a lock that nobody will release. So a fork waits for the transactions of other threads, and nobody
-begins one meanwhile. `sqlite_locks` waits in the same way.
+A forked child gets a copy of SQLite's memory. If another thread was in a transaction, that transaction stays open
+forever in the copy, and the child waits for a lock that is never released. A fork therefore waits for other threads'
+transactions to end, and blocks new ones in the meantime. The `locks` module uses the same mechanism to restore lost
+locks.
 """
 
 from __future__ import annotations
@@ -17,35 +18,35 @@ from typing import Final
 from recovery.storage.forks import call_after_fork
 
 PATIENCE_SECONDS: Final = 10.0
-"""How long a fork waits for a thread that does not end its transaction."""
+"""The longest time that a fork waits for other threads to end their transactions."""
 
 _users: dict[object, int] = {}
-"""Which thread uses SQLite now, by connection."""
-_open = threading.Event()
-_open.set()
-_waiting = threading.Lock()
+"""Maps each connection that is in use to the id of the thread that is using it."""
+_may_enter = threading.Event()
+_may_enter.set()
+_exclusive_lock = threading.Lock()
 
 
 def enter(connection: object) -> None:
-    """Call before a thread uses a connection. Waits while another thread forks or is in `alone`."""
+    """Mark a connection as in use by this thread. Blocks while another thread is forking or is inside `alone`."""
     thread = threading.get_ident()
     while True:
         _users[connection] = thread
         # A thread that already uses another connection must not wait here: the other thread waits for it to finish.
-        if _open.is_set() or list(_users.values()).count(thread) > 1:
+        if _may_enter.is_set() or list(_users.values()).count(thread) > 1:
             return
         del _users[connection]
-        _open.wait()
+        _may_enter.wait()
 
 
 def leave(connection: object) -> None:
-    """Call when the connection is no longer used. Does nothing if it was not."""
+    """Mark a connection as no longer in use. Does nothing if it was not marked as in use."""
     _users.pop(connection, None)
 
 
 @contextmanager
 def no_fork() -> Iterator[None]:
-    """Do something with SQLite while no other thread forks."""
+    """Make forks in other threads wait until the block ends."""
     key = object()
     enter(key)
     try:
@@ -56,27 +57,35 @@ def no_fork() -> Iterator[None]:
 
 @contextmanager
 def alone(patience_seconds: float) -> Iterator[None]:
-    """Wait until no other thread uses SQLite, and let none begin before the block ends."""
+    """Run the block while no other thread is using SQLite.
+
+    Threads that are already using it get up to `patience_seconds` to finish, after which the block runs anyway. If the
+    current thread is itself using SQLite, the block runs immediately, without excluding other threads.
+    """
     if threading.get_ident() in _users.copy().values():  # Another thread may be waiting for this one.
         yield
         return
-    with _waiting:
+    with _exclusive_lock:
         try:
             _stop_others(patience_seconds)
             yield
         finally:
-            _open.set()
+            _may_enter.set()
 
 
 class Children:
-    """Finds the children that are forked from now on, also in C. They inherit a pipe, until they end or call exec."""
+    """Tracks whether any child process that was forked after this object was created is still running.
+
+    Each child inherits a pipe, and holds it open until it exits or calls exec. This also works for forks made by C
+    code.
+    """
 
     def __init__(self) -> None:
         self._read_end, self._write_end = os.pipe()
         os.set_blocking(self._read_end, False)
 
     def close(self) -> bool:
-        """Return whether one of them still runs."""
+        """Close the pipe, and return whether any of the tracked child processes is still running."""
         os.close(self._write_end)
         try:
             os.read(self._read_end, 1)
@@ -88,28 +97,28 @@ class Children:
 
 
 def _before_fork() -> None:
-    _waiting.acquire()
+    _exclusive_lock.acquire()
     _stop_others(PATIENCE_SECONDS)
 
 
 def _stop_others(patience_seconds: float) -> None:
-    _open.clear()
+    _may_enter.clear()
     until = time.monotonic() + patience_seconds
     while set(_users.copy().values()) - {threading.get_ident()} and time.monotonic() < until:
         time.sleep(0.0005)
 
 
 def _after_fork() -> None:
-    _open.set()
-    _waiting.release()
+    _may_enter.set()
+    _exclusive_lock.release()
 
 
 def _in_child() -> None:
-    global _open, _waiting
+    global _may_enter, _exclusive_lock
     _users.clear()
-    _open = threading.Event()
-    _waiting = threading.Lock()
-    _open.set()
+    _may_enter = threading.Event()
+    _exclusive_lock = threading.Lock()
+    _may_enter.set()
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_fork)

@@ -1,8 +1,11 @@
-"""Leave the write lock free now and then, if the file also has an application's tables.
+"""Pause between write transactions if the database file also contains an application's tables.
 
-The application's engine does not take turns with the library. It waits as SQLite does: it tries about 60 times in five
-seconds, and then fails. A busy worker has the lock nearly all the time. With a gap of a third of each transaction, a
-quarter of those tries succeed. A writer that is not busy has left its gap already, and does not wait.
+The application's engine does not use the library's fair write lock. It relies on SQLite's busy handler, which tries
+about 60 times in five seconds and then fails. A busy worker holds the write lock almost all the time, and would starve
+the application.
+
+Each transaction is therefore followed by a gap of a third of its duration, so that a quarter of the application's
+attempts succeed. Idle time counts toward the gap, so an occasional writer never has to pause.
 """
 
 from __future__ import annotations
@@ -16,14 +19,17 @@ from recovery.storage.schema import PREFIX, tables
 
 GAP_SHARE: Final = 1 / 3
 GAP_SECONDS_MAX: Final = 0.15
-"""SQLite tries again after at most 0.1 seconds."""
+"""The longest gap. It is long enough because SQLite's busy handler retries at least every 0.1 seconds."""
 CHECK_SECONDS: Final = 1.0
-"""How often to look whether the file has tables of others."""
+"""The interval between checks for application tables in the database file."""
 
 
 @dataclass(slots=True)
 class Gaps:
-    """Of one file, in this process. Only the holder of the library's write lock calls the methods."""
+    """Tracks the pauses between this process's write transactions on one database file.
+
+    Its methods must be called while holding the library's write lock.
+    """
 
     _is_shared: bool = False
     _check_at: float = 0.0
@@ -32,7 +38,11 @@ class Gaps:
     _gap_seconds: float = 0.0
 
     def leave(self, *, has_waited: bool) -> None:
-        """Call before BEGIN. `has_waited` says that another writer of the library has had the lock until now."""
+        """Sleep for the remainder of the gap, if the file contains application tables. Call this before BEGIN.
+
+        `has_waited` means that another of the library's writers held the lock until now, so none of the gap has elapsed
+        yet.
+        """
         passed_seconds = 0.0 if has_waited else time.monotonic() - self._ended_at
         gap_seconds = self._gap_seconds - passed_seconds
         self._gap_seconds = 0.0
@@ -40,14 +50,14 @@ class Gaps:
             time.sleep(gap_seconds)
 
     def note_begin(self, driver: Any) -> None:
-        """Call after BEGIN."""
+        """Record the start of a transaction, and periodically check for application tables. Call this after BEGIN."""
         self._began_at = time.monotonic()
         if self._began_at >= self._check_at:
             self._is_shared = has_other_tables(driver)
             self._check_at = self._began_at + CHECK_SECONDS
 
     def note_end(self) -> None:
-        """Call after COMMIT or ROLLBACK."""
+        """Compute the next gap from the duration of the transaction. Call this after COMMIT or ROLLBACK."""
         if self._began_at is not None:
             self._ended_at = time.monotonic()
             self._gap_seconds = min((self._ended_at - self._began_at) * GAP_SHARE, GAP_SECONDS_MAX)
@@ -56,13 +66,13 @@ class Gaps:
 
 @cache
 def gaps_of(log: str) -> Gaps:
-    """Return the gaps of the database with this write-ahead log."""
+    """Return the shared `Gaps` object for a database, which is identified by the path of its write-ahead log."""
     del log
     return Gaps()
 
 
 def has_other_tables(driver: Any) -> bool:
-    """Whether the file has tables that are not those of a queue."""
+    """Return whether the database file contains tables that do not belong to a queue."""
     query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
     names = {name for (name,) in driver.execute(query).fetchall()}
     version = tables().version.name

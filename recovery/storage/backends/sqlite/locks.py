@@ -1,17 +1,18 @@
-"""Keep a SQLite file marked as in use for as long as a connection of this library uses it.
+"""Protect SQLite databases against the loss of their POSIX file locks.
 
-SQLite marks its files by POSIX locks, which belong to the process. Any `close()` of the file, anywhere in the process,
-drops them all, and a forked child has none. Another process that closes the file then takes itself for the last user,
-and deletes the write-ahead log that others still write to.
+SQLite marks its files as in use with POSIX locks, which belong to the process. Closing any descriptor of a file,
+anywhere in the process, drops all locks on that file, and a forked child does not inherit them. Another process that
+closes the database then assumes that it was the last user, and deletes the write-ahead log while it is still in use.
 
-So the same bytes are locked once more, by locks that belong to the open file and not to the process. They are set on
-the descriptors that SQLite has opened: this module never opens a database file, because closing it would drop SQLite's
-locks. A forked child shares these locks. Only Linux has them; elsewhere nothing is locked here.
+This module therefore locks the same bytes again with open file description (OFD) locks, which belong to the open file
+instead of the process, and are shared with forked children. It sets them on SQLite's own file descriptors. It never
+opens a database file itself, because closing the file would drop SQLite's locks. OFD locks exist only on Linux; on
+other systems, this module locks nothing.
 
-A transaction that reads also has a POSIX lock, which keeps other processes from overwriting the pages that it needs.
-This module cannot lock the same byte, because only SQLite knows which one it is. Instead, it sets a POSIX lock on a
-byte of the `-shm` that SQLite does not use. If this lock is gone, SQLite has lost its locks too, and the read is
-repeated. It is never set again while a read is open, so a read only has to look at its end.
+A read transaction also holds a POSIX lock, which stops other processes from overwriting the pages that it needs. This
+module cannot duplicate that lock, because SQLite does not reveal which byte it locked. Instead, it sets a *probe*: a
+POSIX lock on an unused byte of the `-shm` file. If the probe is gone, SQLite has lost its locks too, and the read is
+retried. The probe is never restored while a read is open, so each read needs only one check, when it ends.
 """
 
 from __future__ import annotations
@@ -41,16 +42,16 @@ GET_LOCK: Final[int] = getattr(fcntl, "F_OFD_GETLK", 36)
 SET_LOCK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 37)
 WAIT_FOR_LOCK: Final[int] = getattr(fcntl, "F_OFD_SETLKW", 38)
 FLOCK: Final = struct.Struct("@hhqqi0q")
-"""C's `struct flock` with 64-bit offsets: type, whence, start, length, process (0 for these locks)."""
+"""C's `struct flock` with 64-bit offsets: type, whence, start, length, and process id (0 for OFD locks)."""
 DATABASE_BYTES: Final = (0x40000002, 510)
 SHM_BYTES: Final = (128, 1)
-"""Start and length of what SQLite locks for as long as a connection is open, in the database and in its `-shm`."""
+"""`DATABASE_BYTES` and `SHM_BYTES` are the (start, length) ranges that SQLite locks while a connection is open."""
 PROBE_START: Final = secrets.randbits(62)
-"""This number plus the process id is the byte whose lock shows whether SQLite still has its own locks."""
+"""The offset of the probe byte is this number plus the process id."""
 READERS_SECONDS: Final = 1.0
-"""How long to wait for transactions that have lost their locks."""
+"""The longest time that `restore_locks` waits for other threads' transactions to end."""
 FILES: Final = "recovery.files"
-"""Where a connection keeps its `LockedFiles`."""
+"""The key in `connection.info` for the connection's `LockedFiles`."""
 PATIENCE_SECONDS: Final = 5.0
 FILES_REPLACED: Final = (
     "The database file was deleted or replaced while it was being opened. Nothing was changed. Call again."
@@ -58,12 +59,12 @@ FILES_REPLACED: Final = (
 
 
 Identity = tuple[int, int]
-"""Device and inode: what a file is, by whatever name."""
+"""The device and inode numbers, which identify a file regardless of its path."""
 
 
 @dataclass(frozen=True, slots=True)
 class LockedFiles:
-    """The files of one connection: the database, its `-shm`, and its `-wal`, each as it was when it was opened."""
+    """Identifies the database, `-shm` and `-wal` files that a connection opened, to detect if they are replaced."""
 
     path: str
     database: Identity
@@ -78,38 +79,42 @@ class LockedFiles:
 
 _guard = threading.Lock()
 _connections: Counter[Identity] = Counter()
-"""How many connections of this process hold each database. In a forked child it counts the parent's too, for ever."""
+"""The number of connections that this process has to each database.
+
+In a forked child, the count permanently includes the parent's connections.
+"""
 _children: dict[Identity, Children] = {}
-"""Those that were forked since this process began to hold a database."""
+"""For each database, tracks the child processes that were forked since this process opened it."""
 _probes: dict[Identity, int] = {}
-"""For each `-shm`, the descriptor that was used to lock this byte."""
+"""For each `-shm` file, the file descriptor on which the probe lock was set."""
 _reads: set[object] = set()
-"""The reads and backups of the library that are open now."""
+"""The library's read transactions and backups that are currently in progress."""
 _restore_count = 0
 _thread = threading.local()
 call_after_fork(_reads.clear)
 
 
 def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
-    """If the database is in WAL mode by now, lock its files, and note them in the connection's `info`."""
-    execute(driver, "PRAGMA schema_version")  # A connection learns of a new journal mode only when it reads.
+    """Lock the database's files if it is in WAL mode, and store the `LockedFiles` in the connection's `info`."""
+    execute(driver, "PRAGMA schema_version")  # A connection detects a new journal mode only when it reads.
     if execute(driver, "PRAGMA journal_mode")[0] == "wal":
         info[FILES] = lock_files(path_of(driver))
 
 
 def lock_files(path: str) -> LockedFiles:
-    """Lock the files of a new connection, which has read from the database once. `path` is the name that SQLite uses.
+    """Mark the database files of a new connection as in use by locking them.
 
-    Call `unlock_files` before the connection is closed. Raises Busy, or Unavailable if the files are gone.
+    The connection must already have read from the database, and `path` must be the path that SQLite uses. Call
+    `unlock_files` before closing the connection. Raises Busy, or Unavailable if the files no longer exist.
     """
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
         with no_fork(), _guard:
             try:
-                files = _identified(path)
+                files = _identify_files(path)
                 _lock(files, fcntl.F_RDLCK)
-                _check_use(files)
-            except BlockingIOError as error:  # Another process is closing the file, and believes that it is the last.
+                _check_current_files_open(files)
+            except BlockingIOError as error:  # Another process is closing the file as its last user.
                 if time.monotonic() > until:
                     raise Busy from error
             else:
@@ -123,10 +128,12 @@ def lock_files(path: str) -> LockedFiles:
 
 
 def unlock_files(files: LockedFiles) -> bool:
-    """Unlock the files before a connection is closed. Return False if they stay locked.
+    """Release a connection's share of the file locks before it is closed.
 
-    Only the last connection of this process unlocks them. SQLite believes that it still has its own locks, so these are
-    set again first. While a forked child runs, the files stay locked, because it may have no other locks.
+    Only the last connection of this process actually unlocks the files. It restores SQLite's POSIX locks first, because
+    SQLite assumes that it still holds them.
+
+    Returns False if the files had to stay locked for a forked child that is still running and may have no other locks.
     """
     with no_fork(), _guard:
         _connections[files.database] -= 1
@@ -136,14 +143,17 @@ def unlock_files(files: LockedFiles) -> bool:
         _probes.pop(files.shm, None)
         if _children.pop(files.database).close():
             return False
-        with suppress(OSError):  # Then the log stays, and the next one who opens the file reads it.
+        with suppress(OSError):  # On failure the log is kept, and the next connection to the file reads it.
             _lock(files, fcntl.F_RDLCK, fcntl.F_SETLK)
             _lock(files, fcntl.F_UNLCK)
         return True
 
 
 def has_lost_locks() -> bool:
-    """Whether this process has closed a `-shm` since the last `restore_locks`. Then SQLite has lost its locks on it."""
+    """Return whether SQLite has lost its POSIX locks on any `-shm` file.
+
+    That happens when other code in this process closes the file. The result stays True until `restore_locks` succeeds.
+    """
     try:
         return any(
             FLOCK.unpack(fcntl.fcntl(descriptor, GET_LOCK, _probe(fcntl.F_WRLCK)))[0] == fcntl.F_UNLCK
@@ -154,12 +164,19 @@ def has_lost_locks() -> bool:
 
 
 def had_lost_locks() -> bool:
-    """Whether they were lost since this thread last called `restore_locks`. Another one may have restored them."""
+    """Return whether SQLite lost its file locks at any time since this thread last called `restore_locks`.
+
+    Unlike `has_lost_locks`, this is also True if another thread has restored the locks in the meantime.
+    """
     return has_lost_locks() or getattr(_thread, "restore_count", _restore_count) != _restore_count
 
 
 def restore_locks() -> None:
-    """Call before a transaction that reads. After a loss it waits until no other one runs: then SQLite locks anew."""
+    """Restore the probe locks if SQLite has lost its file locks. Call this before each read transaction.
+
+    After a loss, this first waits for other threads' transactions to end, because SQLite reacquires its own locks only
+    when no transaction is open.
+    """
     global _restore_count
     if has_lost_locks():
         with alone(READERS_SECONDS):
@@ -171,17 +188,20 @@ def restore_locks() -> None:
 
 
 def begin_read(reader: object) -> None:
-    """Call after `restore_locks`. What is read from now on is right unless `has_lost_locks` is true at its end."""
+    """Register a read as in progress. Call `restore_locks` first.
+
+    The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
+    """
     _reads.add(reader)
 
 
 def end_read(reader: object) -> None:
-    """Call when a read has ended. Does nothing if none has begun."""
+    """Unregister a read that has ended. Does nothing if the read was not registered."""
     _reads.discard(reader)
 
 
 def is_replaced(files: LockedFiles) -> bool:
-    """Whether the database or its log was deleted, or another file has taken its name."""
+    """Return whether the database file or its write-ahead log was deleted or replaced since it was opened."""
     try:
         return _identity(files.path) != files.database or _identity(files.log) != files.wal
     except OSError:
@@ -189,10 +209,10 @@ def is_replaced(files: LockedFiles) -> bool:
 
 
 def remove_old_log(files: LockedFiles) -> None:
-    """Remove the log of a database that was replaced: SQLite would read it into the new file.
+    """Delete the `-wal` and `-shm` files of a replaced database, so that SQLite does not apply them to the new file.
 
-    Call it after a checkpoint, so that a file that was only moved is complete. The lock lets one process at a time
-    through, and each leaves a log alone that belongs to the new file.
+    Run a checkpoint first, so that the old database is complete if it was only moved. A file lock serializes the
+    processes that call this function, and a log that belongs to the new database is never deleted.
     """
     with no_fork(), _guard, suppress(OSError):
         for descriptor in _open_files(files.wal)[files.wal][:1]:
@@ -204,11 +224,11 @@ def remove_old_log(files: LockedFiles) -> None:
 
 
 def _identity(path: str) -> Identity:
-    found = os.stat(path)  # noqa: PTH116 - asked before every transaction, and Path takes three times as long
-    return found.st_dev, found.st_ino
+    status = os.stat(path)  # noqa: PTH116 - runs before every transaction, and Path takes three times as long
+    return status.st_dev, status.st_ino
 
 
-def _identified(path: str) -> LockedFiles:
+def _identify_files(path: str) -> LockedFiles:
     try:
         return LockedFiles(path, _identity(path), _identity(f"{path}-shm"), _identity(f"{path}-wal"))
     except OSError as error:
@@ -220,43 +240,52 @@ def _probe(kind: int) -> bytes:
 
 
 def _lock_probe(shm: Identity) -> None:
-    """Lock the byte. If this process no longer has the file open, forget the file."""
+    """Set the probe lock on a `-shm` file, or stop tracking the file if this process no longer has it open."""
     _probes.pop(shm, None)
     for descriptor in _open_files(shm)[shm]:
-        with suppress(OSError):  # Closed since.
+        with suppress(OSError):  # The descriptor was closed in the meantime.
             fcntl.fcntl(descriptor, fcntl.F_SETLK, _probe(fcntl.F_RDLCK))
             _probes[shm] = descriptor
             return
 
 
 def _open_files(*files: Identity) -> dict[Identity, list[int]]:
-    """Where this process has files open. Mostly that is SQLite; to lock somebody else's descriptor does no harm."""
-    found: dict[Identity, list[int]] = {file: [] for file in files}
+    """Return this process's open file descriptors for each of the given files.
+
+    Most of them belong to SQLite. It is harmless to lock a descriptor that belongs to other code.
+    """
+    descriptors: dict[Identity, list[int]] = {file: [] for file in files}
     for name in os.listdir(DESCRIPTORS):  # noqa: PTH208 - only names are needed
-        with suppress(OSError, KeyError):  # Closed since, or another file.
+        with suppress(OSError, KeyError):  # The descriptor was closed in the meantime, or is for another file.
             status = os.fstat(int(name))
-            found[status.st_dev, status.st_ino].append(int(name))
-    return found
+            descriptors[status.st_dev, status.st_ino].append(int(name))
+    return descriptors
 
 
-def _check_use(files: LockedFiles) -> None:
-    """Raise Unavailable unless SQLite has these very files open, and not older ones that were deleted meanwhile."""
+def _check_current_files_open(files: LockedFiles) -> None:
+    """Raise Unavailable if SQLite has older, deleted `-shm` or `-wal` files open instead of the current ones."""
     if SUPPORTED and os.access(files.log, os.W_OK):
         descriptors = _open_files(files.shm, files.wal)
-        if not all(any(map(_is_open_to_write, found)) for found in descriptors.values()):
+        if not all(any(map(_is_open_to_write, file_descriptors)) for file_descriptors in descriptors.values()):
             raise Unavailable(FILES_REPLACED)
 
 
 def _is_open_to_write(descriptor: int) -> bool:
-    """SQLite opens its files to write. Whoever only reads the folder does not."""
+    """Return whether a file descriptor is open for reading and writing.
+
+    This distinguishes SQLite's descriptors from those of code that only reads the files.
+    """
     try:
         return fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
-    except OSError:  # Closed since.
+    except OSError:  # The descriptor was closed in the meantime.
         return False
 
 
 def _lock(files: LockedFiles, kind: int, command: int = SET_LOCK) -> None:
-    """Lock or unlock both files wherever they are open. Raises BlockingIOError if another process is in the way."""
+    """Lock or unlock the database and `-shm` files, on every descriptor that this process has open for them.
+
+    Raises BlockingIOError if another process holds a conflicting lock.
+    """
     if not SUPPORTED:
         return
     descriptors = _open_files(files.database, files.shm)
@@ -265,5 +294,5 @@ def _lock(files: LockedFiles, kind: int, command: int = SET_LOCK) -> None:
             try:
                 fcntl.fcntl(descriptor, command, FLOCK.pack(kind, os.SEEK_SET, start, length, 0))
             except OSError as error:
-                if error.errno != errno.EBADF:  # Closed since, or open for writing only: not SQLite's.
+                if error.errno != errno.EBADF:  # EBADF: the descriptor is closed or write-only, so not SQLite's.
                     raise

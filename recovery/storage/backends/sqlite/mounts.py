@@ -1,4 +1,7 @@
-"""Whether the file system of a SQLite file shares locks and memory between processes, as WAL needs. Linux only."""
+"""Check that a SQLite file is on a file system where WAL mode is safe.
+
+WAL mode requires locks and memory that are shared between processes. The checks work only on Linux.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +19,18 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
     "ncpfs nfs nfs4 ocfs2 orangefs smb3 smbfs".split()
 )
 SHARED_FOLDERS: Final = frozenset({"drvfs", "fakeowner", "prl_fs", "vboxsf", "virtiofs", "vmhgfs"})
-"""A host's folder in a virtual machine. Docker Desktop's are virtiofs, fakeowner or FUSE."""
+"""File systems that mount a host's folder in a virtual machine. Docker Desktop uses virtiofs, fakeowner or FUSE."""
 LOCAL_FUSE: Final = frozenset({"fuse.fuse-overlayfs", "fuse.gocryptfs", "fuse.encfs"})
-"""The name of any other FUSE mount does not tell whether a network is behind it."""
+"""FUSE file systems that are known to be local. Any other FUSE mount could be backed by a network."""
 REMEDY: Final = "Move the database to a local disk (in a container, a named volume), or use PostgreSQL."
 
 
 def check_place(path: str) -> None:
-    """Raise Misconfigured for a file whose users cannot see each other's locks or logs, and warn where in doubt."""
+    """Raise Misconfigured if the location of a database file is unsafe, and log a warning if it may be unsafe.
+
+    A location is unsafe if processes would not share the same locks or write-ahead log: a network file system, a file
+    with a second hard link, or a file that is mounted without its folder.
+    """
     path = os.path.realpath(path)
     mounted, system = mount_of(path)
     if mounted and Path(path).exists() and Path(path).stat().st_nlink > 1:
@@ -44,7 +51,7 @@ def check_place(path: str) -> None:
 
 
 def doubt_about(path: str) -> str | None:
-    """Say why a file may get damaged where it is, or return None."""
+    """Return a warning if the file is on a shared folder or FUSE mount that could corrupt it, and otherwise None."""
     _, system = mount_of(os.path.realpath(path))
     if system in SHARED_FOLDERS or (system.partition(".")[0] == "fuse" and system not in LOCAL_FUSE):
         return f"{path} is on a shared folder or FUSE mount ({system}), where SQLite files can get damaged."
@@ -52,7 +59,7 @@ def doubt_about(path: str) -> str | None:
 
 
 def mount_of(path: str) -> tuple[str, str]:
-    """Return the mount point that a path is below, and the type of its file system. Both are empty if unknown."""
+    """Return the mount point that contains `path`, and its file system type. Both are empty strings if unknown."""
     try:
         lines = MOUNTINFO.read_text(errors="surrogateescape").split("\n")
     except OSError:
@@ -62,9 +69,9 @@ def mount_of(path: str) -> tuple[str, str]:
     for mount, _, system in (line.partition(" - ") for line in lines if line):
         point = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), mount.split(" ")[4])
         if len(point) >= len(mounted) and (path == point or path.startswith(f"{point.rstrip('/')}/")):
-            # Of several at one place, the last one covers the others.
+            # If several mounts have the same mount point, the last one hides the others.
             mounted = point
             details = system
-    # gVisor calls local folders 9p. Linux's own 9p, as under WSL or QEMU, does not have this option.
+    # gVisor reports local folders as 9p. Real 9p mounts, as under WSL or QEMU, do not have the dcache option.
     is_gvisor = details.startswith("9p ") and ",dcache=" in details
     return mounted, "gvisor" if is_gvisor else details.partition(" ")[0]

@@ -1,7 +1,8 @@
-"""Remove what ANALYZE has found out about the tables while they were small.
+"""Remove the planner statistics that ANALYZE collected while the tables were small.
 
-SQLite keeps statistics until somebody renews them. If they say that a table has a few rows, it reads the whole table
-to find two rows by their keys, and no hint prevents that. Without statistics, it expects a large table.
+SQLite keeps statistics until ANALYZE runs again. If they show that a table has only a few rows, SQLite scans the whole
+table even to look up two rows by key, and no query hint prevents that. Without statistics, SQLite assumes that a table
+is large.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ NEXT_CHECK: Final = "recovery.statistics_check"
 
 
 def remove_early(connection: sa.Connection, metadata: sa.MetaData) -> None:
-    """Call this in a transaction that writes. It looks only now and then, and leaves other tables alone."""
+    """Delete the ANALYZE statistics of any table in `metadata` that had fewer than `SMALL_ROWS` rows when analyzed.
+
+    Call this in a write transaction. Each connection checks at most once every `CHECK_SECONDS`.
+    """
     now = time.monotonic()
     key = (NEXT_CHECK, metadata)
     if now < connection.info.get(key, now):
@@ -38,7 +42,8 @@ def remove_early(connection: sa.Connection, metadata: sa.MetaData) -> None:
     if execute(driver, "PRAGMA main.table_info(sqlite_stat4)") is not None:
         execute(driver, f"DELETE FROM main.sqlite_stat4 WHERE tbl IN ({small})")
     execute(driver, f"DELETE FROM main.sqlite_stat1 WHERE tbl IN ({small})")
-    # Statistics are read with the schema: by other connections when that has changed, and by this one after RESET.
+    # Statistics are loaded with the schema. Change the schema so that other connections reload it, and use RESET to
+    # reload it on this connection.
     execute(driver, 'CREATE VIEW main."recovery statistics" AS SELECT 1')
     execute(driver, 'DROP VIEW main."recovery statistics"')
     execute(driver, "PRAGMA writable_schema = RESET")
