@@ -1,4 +1,4 @@
-"""The `recovery` command: its list of commands, its help, and how it ends after an error."""
+"""The entry point of the `recovery` command, with its list of subcommands, top-level help and error handling."""
 
 from __future__ import annotations
 
@@ -77,21 +77,28 @@ GROUPS: Final = {
         "torture": ("evaluation.torture:torture", "Kill and freeze processes, then check the guarantees."),
     },
 }
-"""For each command: its function or class, by module in `commands`, and its line in the help (empty to hide it)."""
+"""The subcommands, grouped by their heading in the help.
+
+Each name maps to an import path and a one-line summary. The path is `MODULE:ATTRIBUTE`, where the module is usually
+relative to `recovery.cli.commands`. An empty summary hides the command.
+"""
 FUNCTIONS: Final = {name: function for group in GROUPS.values() for name, (function, _) in group.items()}
 PASSES_OPTIONS: Final = {"allow_extra_args": True, "ignore_unknown_options": True}
 CONTEXT_SETTINGS: Final[dict[str, dict[str, Any]]] = {
     "up": PASSES_OPTIONS,
-    # These have their own help.
+    # These commands handle --help themselves.
     **dict.fromkeys(("bench", "call", "ask", "wait-for", "sleep", "once"), PASSES_OPTIONS | {"help_option_names": []}),
 }
 OWN_TABLES: Final = ("demo", "bench", "torture")
-"""These create and drop tables of their own, which do not belong in the schema of a real queue."""
+"""The commands that create and drop their own temporary tables.
+
+They ignore RECOVERY_SCHEMA and RECOVERY_APP, so that those tables do not end up in the schema of a real queue.
+"""
 
 
 @cache
 def load_command(name: str) -> Any:
-    """Import one command. Raises KeyError for an unknown name."""
+    """Import the subcommand `name` and return it as a Click command. Raises KeyError for an unknown name."""
     module, _, attribute = FUNCTIONS[name].partition(":")
     path = module if module.startswith("recovery.") else f"recovery.cli.commands.{module}"
     function = getattr(import_module(path), attribute)
@@ -108,7 +115,7 @@ def load_command(name: str) -> Any:
 
 
 class LazyCommands(Mapping[str, Any]):
-    """All commands by name. Only the one that runs is imported, which keeps the start short."""
+    """A mapping of names to subcommands that imports each subcommand on first access, to keep startup fast."""
 
     def __getitem__(self, name: str) -> Any:
         return load_command(name)
@@ -121,13 +128,13 @@ class LazyCommands(Mapping[str, Any]):
 
 
 class CommandGroups(TyperGroup):
-    """Lists the commands under headings."""
+    """The top-level command group. It loads subcommands lazily, and lists them under headings in the help."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings | {"commands": LazyCommands()})
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        if args[:1] == ["tasks"]:  # Its name in Python. By its spelling, `ask` would be suggested.
+        if args[:1] == ["tasks"]:  # The Python API's name for `list`. Fuzzy matching would suggest `ask`.
             ctx.fail("No such command 'tasks'. Did you mean 'list'?")
         if args and args[0] in OWN_TABLES:
             ctx.with_resource(with_variables({SCHEMA_VARIABLE: "", APP_VARIABLE: ""}))
@@ -152,7 +159,7 @@ app = typer.Typer(
 
 
 def print_version(is_wanted: bool) -> None:
-    """Handle --version."""
+    """Print the version and exit, if --version was given."""
     if is_wanted:
         print(f"recovery {__version__}")
         raise typer.Exit
@@ -167,18 +174,24 @@ def recovery(
 
 @cache
 def freeze_imports() -> None:
-    """Keep the garbage collector off all that is imported: it would walk that again and again, and at the exit."""
+    """Exclude all existing objects, which are mostly imported modules, from garbage collection.
+
+    Otherwise the collector would scan them repeatedly, and once more at exit.
+    """
     gc.freeze()
 
 
 def main() -> None:
-    """Run a command. It exits with 1 if something was refused, and with 2 if a database or an option is unusable."""
+    """Run the `recovery` command line.
+
+    The exit code is 1 if an operation was refused, and 2 if the database or an option is unusable.
+    """
     freeze_imports()
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:  # The caller has closed it.
+        if getattr(sys, name) is None:  # The parent process closed this stream.
             setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115 - open until the process ends
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # The terminal's encoding may lack a character of a name.
+        sys.stdout.reconfigure(errors="backslashreplace")  # The terminal may be unable to encode some names.
     try:
         app(prog_name="recovery")
     except RecoveryError as error:
@@ -191,6 +204,6 @@ def main() -> None:
 
 
 def exit_with(sentence: str) -> NoReturn:
-    """Print an error, which may repeat what a user wrote, and exit with 2."""
+    """Print an error message and exit with code 2. Control characters from user input are escaped."""
     print_error(sentence)
     sys.exit(2)

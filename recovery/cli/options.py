@@ -1,4 +1,4 @@
-"""What the commands share: options, how a database is opened, and how a task is found."""
+"""Option definitions and helpers that the commands share, such as opening the database and looking up a task."""
 
 from __future__ import annotations
 
@@ -40,11 +40,14 @@ DATABASE: Final = "The database, sqlite:///FILE or postgresql://USER@HOST/DATABA
 DEFAULT: Final = "  [default: RECOVERY_URL, else the database of --app, else recovery.db in your data folder]"
 APP_VARIABLE: Final = "RECOVERY_APP"
 FILE: Final = Path("recovery.db")
-"""The default database of release 905cba8."""
+"""The default database file of the first release, relative to the current folder."""
 
 
 def default_url_with_hint() -> str:
-    """Return the database of a command without --url. Say so if the current folder has another one."""
+    """Return the database URL to use when --url is omitted.
+
+    If RECOVERY_URL is not set either, print a note when the current folder contains a different `recovery.db`.
+    """
     url = url_or_default(None)
     if not url_in_environment():
         note_local_file()
@@ -52,13 +55,16 @@ def default_url_with_hint() -> str:
 
 
 def app_in_environment() -> str | None:
-    """Return RECOVERY_APP, unless a worker has started this program: it must not find the worker's database."""
+    """Return the value of RECOVERY_APP, or None if it is unset or this program was started by a worker.
+
+    A program started by a worker must not be able to find the worker's database through the App.
+    """
     return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
 
 def note_local_file() -> None:
-    """Say so if the current folder has a database that the user may have meant instead of the default one."""
-    if _is_ours() and FILE.resolve() != Path(default_url().removeprefix("sqlite:///")).resolve():
+    """Print a note if the current folder has a `recovery.db` that the user may have meant instead of the default."""
+    if _has_local_database() and FILE.resolve() != Path(default_url().removeprefix("sqlite:///")).resolve():
         print(
             f"Note: this command uses the database in your data folder, not ./{FILE}.\n"
             f"To use that file, add --url sqlite:///{FILE} or set RECOVERY_URL.",
@@ -66,13 +72,13 @@ def note_local_file() -> None:
         )
 
 
-def _is_ours() -> bool:
+def _has_local_database() -> bool:
     try:
-        # Without `immutable`, SQLite would create a log beside a file that may be another program's.
-        how = "mode=ro" if Path(f"{FILE}-wal").exists() else "immutable=1"
+        # Without `immutable`, SQLite would create a WAL file next to a database that may belong to another program.
+        open_mode = "mode=ro" if Path(f"{FILE}-wal").exists() else "immutable=1"
         if not FILE.is_file():
             return False
-        with closing(sqlite3.connect(f"file:{FILE}?{how}", uri=True, timeout=0)) as connection:
+        with closing(sqlite3.connect(f"file:{FILE}?{open_mode}", uri=True, timeout=0)) as connection:
             return bool(
                 connection.execute("SELECT 1 FROM sqlite_master WHERE name GLOB '*recovery_version'").fetchall()
             )
@@ -92,7 +98,7 @@ def _database_or_service(url: str) -> str:
 
 
 def database_only(url: str) -> str:
-    """Return the URL to open, unless it is that of a service."""
+    """Return `url`, or the default URL if it is empty. Raises BadParameter for the URL of an HTTP service."""
     url = url_or_default(url)
     if is_service(url):
         raise typer.BadParameter("This command needs the URL of the database, not the URL of the service.")
@@ -101,14 +107,17 @@ def database_only(url: str) -> str:
 
 @dataclass(frozen=True, repr=False)
 class Location:
-    """Where a command finds its tables. A parameter `database` of this type gives a command the database options."""
+    """The URL and table prefix that a command connects to.
+
+    A command gets the database options by declaring a parameter named `database` of this type.
+    """
 
     url: str
     table_prefix: str
 
     def open(self, **settings: Any) -> Queue:
         """Open the queue at this location."""
-        return opened(Queue, self.url, self.table_prefix, **settings)
+        return open_database(Queue, self.url, self.table_prefix, **settings)
 
 
 _DATABASE_URL: Final = _url(f"{DATABASE}.{DEFAULT}", database_only)
@@ -139,13 +148,16 @@ TaskId = Annotated[str, typer.Argument(metavar="TASK", hidden=True)]
 ID_CHARACTERS: Final = 12
 URL_OPTIONS: Final = ("host", "hostaddr", "port", "dbname", "user", "service", "options", "target_session_attrs")
 TLS_OPTIONS: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey")
-"""These options of a URL are repeated in suggestions. Any other one may be a secret."""
+"""The TLS query parameters of a database URL that are safe to show in suggested commands.
+
+Parameters that are neither here nor in `URL_OPTIONS` are omitted, because they may be secret.
+"""
 R = TypeVar("R")
 Opened = TypeVar("Opened", Queue, Receiver)
 
 
 def checked_schema(schema: str | None) -> str | None:
-    """Return the name of a schema. Raises Misconfigured."""
+    """Validate a schema name and return it unchanged. Raises Misconfigured if it is invalid."""
     if schema is not None:
         tables(schema=schema)
     return schema
@@ -174,14 +186,14 @@ def in_schema(schema: str | None) -> AbstractContextManager[None]:
 
 
 def database_options(url: str | None, table_prefix: str | None) -> dict[str, str | None]:
-    """Return the options with which another command finds this database. A password is left out."""
+    """Return the options that a suggested command needs in order to use this database. Passwords are omitted."""
     options = {"url": None, "table_prefix": table_prefix or None}
     if (schema := os.environ.get(SCHEMA_VARIABLE, "").strip()) and not is_service(url or ""):
         options["schema"] = schema
-    with suppress(Misconfigured):  # Below a worker, there is no default.
+    with suppress(Misconfigured):  # A program started by a worker has no default URL.
         if url == default_url():
             return options
-    with suppress(Misconfigured):  # Opening it says what is wrong with it.
+    with suppress(Misconfigured):  # An invalid URL is reported later, when it is opened.
         parts = read_url(url or "")
         query = {name: value for name, value in parts.query.items() if name in URL_OPTIONS + TLS_OPTIONS}
         public = parts._replace(password=None).set(query=query)
@@ -189,14 +201,18 @@ def database_options(url: str | None, table_prefix: str | None) -> dict[str, str
     return options
 
 
-def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
-    """Open a Queue or a Receiver. If its tables are missing, the error has the whole command that creates them."""
+def open_database(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
+    """Open a Queue or a Receiver.
+
+    If its tables are missing or outdated, the SchemaMismatch error includes the complete `recovery migrate` command to
+    run.
+    """
     try:
         return kind.open(url, table_prefix=table_prefix, **settings)
     except SchemaMismatch as error:
         options = database_options(url, table_prefix)
         text = str(error)
-        if options["url"] is None and HIDDEN in os.environ:  # In a worker, its own URL has become the default.
+        if options["url"] is None and HIDDEN in os.environ:  # In a worker, the default is the worker's own URL.
             del options["url"]
         if settings.get("schema") is not None:
             options["schema"] = settings["schema"] or None
@@ -205,16 +221,19 @@ def opened(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> 
             text = text.replace("Create it with:", "Name another with --url or RECOVERY_URL, or create it with:")
         raise SchemaMismatch(re.sub(r"recovery migrate( --.*)?", lambda _: command, text)) from error
     except OSError as error:
-        raise Misconfigured(f"{shown(url)} cannot be opened: {error.strerror}.") from error
+        raise Misconfigured(f"{redacted_url(url)} cannot be opened: {error.strerror}.") from error
 
 
 def open_with_retry(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
-    """The same for a program that runs for months: wait until the database can be reached."""
-    return call_with_retry(lambda: opened(kind, url, table_prefix, **settings))
+    """Open a Queue or a Receiver, and retry until the database is reachable. Long-running commands use this."""
+    return call_with_retry(lambda: open_database(kind, url, table_prefix, **settings))
 
 
 def call_with_retry(call: Callable[[], R], until: float = float("inf")) -> R:
-    """Call something until the database answers. `until` is the time by the monotonic clock to give up."""
+    """Return the result of `call()`, retrying every second while the database is busy or unavailable.
+
+    `until` is a `time.monotonic()` value. After that time, the error is raised instead.
+    """
     has_warned = False
     while True:
         try:
@@ -228,13 +247,16 @@ def call_with_retry(call: Callable[[], R], until: float = float("inf")) -> R:
             time.sleep(1)
 
 
-def shown(url: str) -> str:
-    """A URL without its password and its options."""
+def redacted_url(url: str) -> str:
+    """Return a URL for display, without its password and query parameters."""
     return without_secrets(url)
 
 
-def explained(queue: Queue, text: str) -> Explanation:
-    """Return the explanation of the task with this id, message id or reply id, or end the command."""
+def explain_or_exit(queue: Queue, text: str) -> Explanation:
+    """Look up a task by task id, message id or reply id, and return its `Explanation`.
+
+    If no single task matches, print an error and exit with code 1.
+    """
     try:
         return queue.explain(text)
     except NotFound as error:
@@ -250,17 +272,20 @@ def explained(queue: Queue, text: str) -> Explanation:
 
 
 def message_name(queue: Queue, task_id: str) -> str:
-    """Return what a task is called in a log or an error."""
+    """Return the name that identifies a task in log lines and error messages."""
     task = queue.task(task_id)
     return logged_name(task) if task else in_quotes(task_id)
 
 
 def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
-    """Return the parser for a flag that takes a time. Its result, its limits and a plain number are in `unit`."""
+    """Return a parser for an option whose value is a duration, such as `10m`.
+
+    The parsed result, the limits `low` and `high`, and input without a suffix are all measured in `unit`.
+    """
 
     def parse(text: str) -> float:
         try:
-            number = parse_duration(str(text), unit)  # A default arrives as a number.
+            number = parse_duration(str(text), unit)  # Default values are passed as numbers.
         except ValueError as error:
             raise typer.BadParameter(str(error)) from None
         if not low <= number <= high:

@@ -1,1 +1,1 @@
-"""Handlers to try recovery with."""
+"""Example handlers for trying out recovery."""

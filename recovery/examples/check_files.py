@@ -1,7 +1,7 @@
-"""Check files against the hashes that they had.
+"""An example that verifies files against previously recorded SHA-256 hashes.
 
-`python -m recovery.examples.check_files FOLDER > files.jsonl` writes one request for each file below FOLDER, for
-`recovery send`; `recovery work --handler recovery.examples.check_files:check` answers them.
+`python -m recovery.examples.check_files FOLDER > files.jsonl` writes one message for each file under FOLDER. Send the
+messages with `recovery send`, and process them with `recovery work --handler recovery.examples.check_files:check`.
 """
 
 from __future__ import annotations
@@ -18,39 +18,44 @@ WITHIN_SECONDS = 3600.0
 
 
 def check(payload: dict[str, Any]) -> dict[str, Any]:
-    """The handler: compare the file at `path` with `sha256`; the verdict is match, mismatch or missing."""
+    """Compare the file at the payload's `path` with its `sha256`, and return a verdict: match, mismatch or missing."""
     path = Path(payload["path"])
     if not path.is_file():
         return {"path": payload["path"], "verdict": "missing", "sha256": None}
-    found = hash_of(path)
-    return {"path": payload["path"], "verdict": "match" if found == payload["sha256"] else "mismatch", "sha256": found}
+    digest = hash_of(path)
+    return {
+        "path": payload["path"],
+        "verdict": "match" if digest == payload["sha256"] else "mismatch",
+        "sha256": digest,
+    }
 
 
 def hash_of(path: Path) -> str:
-    """The SHA-256 of a file, in lower-case hex."""
+    """Return the SHA-256 hash of a file, in lowercase hexadecimal."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def request(path: Path, deadline: float) -> dict[str, Any]:
-    """What asks for one file to be checked by then.
+    """Return a message that requests a check of the file at `path` before `deadline`.
 
-    Sending the same line twice is one message. A later run has another deadline and asks for another check, so that
-    its message has another id: under the same one it would collide.
+    The message id is derived from the path, the file's hash and the deadline, so sending the same message twice creates
+    only one task. A later run has a different deadline, and therefore gets a new id instead of colliding with the
+    earlier message.
     """
-    found = hash_of(path)
-    identity = hashlib.sha256(f"{path}\n{found}\n{deadline}".encode()).hexdigest()[:32]
-    return {"message_id": f"check:{identity}", "deadline": deadline, "payload": {"path": str(path), "sha256": found}}
+    digest = hash_of(path)
+    identity = hashlib.sha256(f"{path}\n{digest}\n{deadline}".encode()).hexdigest()[:32]
+    return {"message_id": f"check:{identity}", "deadline": deadline, "payload": {"path": str(path), "sha256": digest}}
 
 
 def main() -> None:
-    """Write one JSON line for each file below the folder that was named."""
+    """Print one JSON message for each file under the folder given on the command line."""
     if len(sys.argv) != 2 or not Path(sys.argv[1]).is_dir():
         sys.exit("name one folder that exists: python -m recovery.examples.check_files FOLDER > files.jsonl")
     deadline = float(int(time.time() + WITHIN_SECONDS))
     output = os.fstat(sys.stdout.fileno())
     for path in sorted(Path(sys.argv[1]).resolve().rglob("*")):
-        # What this writes to may lie in the folder itself, and is not finished yet.
+        # Skip the output file, which may be inside the folder and is still being written.
         if path.is_file() and not os.path.samestat(path.stat(), output):
             sys.stdout.write(json.dumps(request(path, deadline)) + "\n")
 

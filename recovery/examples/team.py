@@ -11,11 +11,11 @@ from recovery.worker import Steps
 STAND_IN: Final = "Scripted stand-in:"
 PARTS: Final = ("Add a coupon field to the cart.", "Subtract the coupon at checkout.")
 STAGE_SECONDS: Final = 2.5
-"""Long enough to open the page while the coders still work."""
+"""The duration of each simulated stage. It gives the user time to open the web page while the coders are running."""
 
 
 def plan(payload: dict[str, Any], task: Steps) -> str:
-    """Split a request, have the parts written and reviewed, and ask before publishing."""
+    """Split a request into coding tasks, send the results for review, and ask the user whether to publish."""
     task.once(say, "I split the request into two parts.")
     changes = task.call_all([Message("code", {"prompt": part}) for part in PARTS])
     task.call("review", {"prompt": "Review both changes.", "changes": changes})
@@ -27,20 +27,20 @@ def plan(payload: dict[str, Any], task: Steps) -> str:
 
 
 def code(payload: dict[str, Any]) -> str:
-    """Pretend to write one part."""
+    """Simulate a coding agent that implements one part of the request."""
     say(f"I take “{payload['prompt']}”")
     pretend("read the code", "write a test", "make the change", "run the tests")
     return f"{STAND_IN} a real agent would have committed its change to a branch."
 
 
 def review(payload: dict[str, Any]) -> str:
-    """Pretend to review the parts."""
+    """Simulate a reviewing agent that approves the coders' changes."""
     pretend("read the changes", "try them")
     return say(f"I approve the {len(payload['changes'])} changes.")
 
 
 def pretend(*stages: str) -> None:
-    """Report progress and output for the page, and let time pass."""
+    """Simulate work: for each stage, report progress, log a line and sleep."""
     for number, stage in enumerate(stages):
         handlers.progress(f"Pretending to {stage}", number / len(stages))
         handlers.log(f"{STAND_IN} here a real agent would {stage}.")
@@ -48,7 +48,7 @@ def pretend(*stages: str) -> None:
 
 
 def say(sentence: str) -> str:
-    """Print a line, and return it."""
+    """Print a sentence with a prefix that marks it as scripted, and return the printed line."""
     line = f"{STAND_IN} {sentence}"
-    print(line, flush=True)  # noqa: T201 - for whoever watches the demo
+    print(line, flush=True)  # noqa: T201 - the demo shows this to the user
     return line

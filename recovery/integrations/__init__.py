@@ -1,1 +1,1 @@
-"""What connects a worker with the tools of an application: its logs, and Sentry."""
+"""Integrations between workers and an application's monitoring tools: logging and Sentry."""

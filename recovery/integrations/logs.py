@@ -1,4 +1,4 @@
-"""Log records that say which task they belong to, and their form as lines of JSON (clause 4.29)."""
+"""Adds the current task's details to log records, and formats log records as JSON lines (clause 4.29)."""
 
 from __future__ import annotations
 
@@ -19,14 +19,20 @@ _RESERVED: Final = _USUAL_ATTRIBUTES | {*TASK_FIELDS, "time", "level", "logger",
 
 
 def task_fields(claim: Claim | None) -> dict[str, Any]:
-    """Return what names an attempt in a log. Without a claim, each value is None."""
+    """Return the log fields that identify a claim's attempt, plus the values carried by its message.
+
+    If `claim` is None, each of `TASK_FIELDS` is None.
+    """
     return carried_fields(None if claim is None else claim.carried) | {
         name: getattr(claim, name, None) for name in TASK_FIELDS
     }
 
 
 def carried_fields(values: dict[str, str] | None) -> dict[str, Any]:
-    """Return carried values as fields of a log record. One with the name of a built-in field gets a prefix."""
+    """Convert the context values that a message carries into log record fields.
+
+    A name that clashes with a built-in field gets the prefix `carried_`.
+    """
     return {f"carried_{name}" if name in _RESERVED else name: text for name, text in (values or {}).items()}
 
 
@@ -48,7 +54,7 @@ class TaskLogFilter(logging.Filter):
 
 
 class JsonFormatter(logging.Formatter):
-    """Writes a record as one line of JSON, with all that was passed to it as `extra`."""
+    """Formats a log record as one line of JSON, including the fields that were passed in `extra`."""
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
@@ -62,9 +68,12 @@ class JsonFormatter(logging.Formatter):
 
 
 def log_as_json() -> None:
-    """Write all records to standard error as JSON, in place of the root logger's handlers for the terminal."""
+    """Configure the root logger to write records to standard error as JSON.
+
+    This replaces any root handlers that write to standard output or standard error.
+    """
     root = logging.getLogger()
-    if not root.handlers:  # Otherwise the application has chosen its level.
+    if not root.handlers:  # If there are handlers, keep the level that the application configured.
         root.setLevel(logging.INFO)
     logger.setLevel(logging.INFO)
     for handler in list(root.handlers):
@@ -77,19 +86,24 @@ def log_as_json() -> None:
 
 
 def is_logging_json() -> bool:
-    """Whether `log_as_json` is in effect, so that nothing else should be printed."""
+    """Return whether JSON logging is enabled. If it is, callers should not print plain text."""
     return any(isinstance(handler.formatter, JsonFormatter) for handler in logging.getLogger().handlers)
 
 
 @cache
 def keep_warnings_visible() -> None:
-    """Print the worker's warnings while only a NullHandler would get them, as Python does while nothing would."""
+    """Add a fallback log handler that prints the worker's warnings if no other handler would output them.
+
+    Python has a similar fallback (`logging.lastResort`), but a NullHandler is enough to disable it.
+    """
     fallback = logging.StreamHandler()
     fallback.setLevel(logging.WARNING)
 
-    def is_unheard(record: logging.LogRecord) -> bool:
+    def has_no_other_handler(record: logging.LogRecord) -> bool:
         others = [*logger.handlers, *(logging.getLogger().handlers if logger.propagate else ())]
-        return record.name == logger.name and all(it is fallback or type(it) is logging.NullHandler for it in others)
+        return record.name == logger.name and all(
+            handler is fallback or type(handler) is logging.NullHandler for handler in others
+        )
 
-    fallback.addFilter(is_unheard)
+    fallback.addFilter(has_no_other_handler)
     logger.addHandler(fallback)

@@ -1,4 +1,4 @@
-"""Reports failed attempts to Sentry. `App.report_to_sentry` imports this."""
+"""Reports failed attempts to Sentry. This module is imported by `App.report_to_sentry`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from recovery.model.messages import Claim
 
 @contextmanager
 def attempt_scope() -> Iterator[None]:
-    """Keep the user, tags and breadcrumbs that a handler sets away from all other attempts."""
+    """Run an attempt in its own Sentry scope, tagged with the task's details.
+
+    The user, tags and breadcrumbs that a handler sets do not leak into other attempts.
+    """
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
         for name, value in _tags(current_claim()).items():
@@ -23,7 +26,10 @@ def attempt_scope() -> Iterator[None]:
 
 
 def capture_failure(error: BaseException, claim: Claim) -> None:
-    """Send a failure. A `Retry` was foreseen, and is sent only if it has used up the last attempt."""
+    """Report an attempt's exception to Sentry.
+
+    A `Retry` exception is expected, so it is reported only on the task's final attempt.
+    """
     if claim.is_final or not isinstance(error, Retry):
         sentry_sdk.capture_exception(error, tags=_tags(claim) | {"recovery.is_final": str(claim.is_final).lower()})
 

@@ -1,1 +1,1 @@
-"""One module for each command, or for a few that belong together."""
+"""The subcommands of `recovery`. Each module contains one command, or a few related ones."""

@@ -1,4 +1,4 @@
-"""`recovery retry`, `cancel` and `replay`: the commands that act on one task, or on all that fit a filter."""
+"""`recovery retry`, `cancel` and `replay`, which act on a single task or on all tasks that match a filter."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from recovery import NotFound, Queue, RecoveryError, Reply, Task, Unauthorized, WrongState
-from recovery.cli.commands.begun_calls import BegunCalls
+from recovery.cli.commands.begun_calls import StartedCallWarnings
 from recovery.cli.commands.deliver import delivery_name
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
@@ -24,7 +24,7 @@ from recovery.cli.options import (
     DatabaseOrService,
     Why,
     duration,
-    explained,
+    explain_or_exit,
     message_name,
 )
 from recovery.cli.output.progress import ProgressBar
@@ -86,18 +86,18 @@ def retry(
     options: dict[str, Any] = {"from_start": from_start, "expires_in": expires_in, "budget_usd": budget_usd}
     with database.open() as queue:
         if task_id is not None:
-            story = explained(queue, task_id)
-            task = (latest_retry(queue, story.task) or story).task
+            explanation = explain_or_exit(queue, task_id)
+            task = (latest_retry(queue, explanation.task) or explanation).task
             has_warned = warn_before_retry(queue, {task.task_id: quoted_label(task)}, from_start=from_start)
-            names = named(task, dry_run=dry_run)
+            names = single_task_label(task, dry_run=dry_run)
             if has_warned:
-                ask_to_go_on(yes=yes)
+                ask_to_continue(yes=yes)
         else:
             if not (dry_run or is_service(database.url)):
-                queue.reconcile()  # Without a worker, nobody has ended the tasks that are overdue.
+                queue.reconcile()  # If no worker is running, overdue tasks have not been expired yet.
             names = retryable(queue, wanted)
             warn_before_retry(queue, names, from_start=from_start)
-            confirm(f"{counted(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
+            confirm(f"{count_phrase(len(names), 'task')} {wanted.state}.", yes=yes, dry_run=dry_run)
 
         def run_again(batch: Sequence[str]) -> Lines:
             if task_id is None:
@@ -111,8 +111,8 @@ def retry(
                 text = f"{'already open' if ack.duplicate else 'retried'}  {ack.task_id[:ID_CHARACTERS]}"
                 yield json.dumps(asdict(ack)) if as_json else f"{text}  {names[old_id]}"
 
-        # The service commits each retry by itself, and what is committed must be printed.
-        act(list(reversed(names)), run_again, 1 if is_service(database.url) else RETRY_BATCH)
+        # The service commits each retry separately, so use batches of one to print every committed retry.
+        run_in_batches(list(reversed(names)), run_again, 1 if is_service(database.url) else RETRY_BATCH)
 
 
 def cancel(
@@ -134,16 +134,16 @@ def cancel(
     """
     if (task_id is None) == (not wanted.arguments()):
         raise typer.BadParameter("Name one task, or select tasks with --queue, --from or another filter.")
-    with database.open() as queue, BegunCalls(queue, is_bulk=task_id is None) as begun:
+    with database.open() as queue, StartedCallWarnings(queue, is_bulk=task_id is None) as started_calls:
         if task_id is not None:
-            names = named(explained(queue, task_id).task, dry_run=dry_run)
+            names = single_task_label(explain_or_exit(queue, task_id).task, dry_run=dry_run)
         else:
-            names = labels_of(begun.noting(to_cancel(queue, wanted)))
-            confirm(f"{counted(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
+            names = labels_of(started_calls.track_candidates(to_cancel(queue, wanted)))
+            confirm(f"{count_phrase(len(names), 'task')} open.", yes=yes, dry_run=dry_run)
 
         def end(batch: Sequence[str]) -> Lines:
             (open_id,) = batch
-            with begun.watching(open_id):
+            with started_calls.around_cancel(open_id):
                 was_open = queue.cancel(open_id, by, why, chain=chain)
             if not was_open and (task_id or not is_cancelled(queue, open_id)):
                 command = suggested("show", open_id[:ID_CHARACTERS])
@@ -152,7 +152,7 @@ def cancel(
                 )
             yield json.dumps({"task_id": open_id, "state": CANCELLED}) if as_json else f"cancelled  {names[open_id]}"
 
-        act(list(names), end)
+        run_in_batches(list(names), end)
 
 
 def replay(
@@ -178,16 +178,16 @@ def replay(
         raise typer.BadParameter("Name one task, or select replies with --all or --to.")
     with database.open() as queue:
         if task_id is not None:
-            story = explained(queue, task_id)
-            (named_id,) = named(story.task, dry_run=dry_run)
-            if story.task.is_question and story.notice is None:
+            explanation = explain_or_exit(queue, task_id)
+            (named_id,) = single_task_label(explanation.task, dry_run=dry_run)
+            if explanation.task.is_question and explanation.notice is None:
                 raise WrongState("This question has no notice yet. `recovery deliver --questions` posts one.")
-            ids = [reply_id(named_id) if story.notice is None else story.notice.notice_id]
+            ids = [reply_id(named_id) if explanation.notice is None else explanation.notice.notice_id]
         else:
             ids = [reply.reply_id for reply in dead_replies(queue, recipient)]
-            question = f"{counted(len(ids), 'reply')} dead: not delivered after many attempts."
+            question = f"{count_phrase(len(ids), 'reply')} dead: not delivered after many attempts."
             if notices := database_runtime(queue).dead_notices(recipient):
-                question = f"{question if ids else ''} {counted(len(notices), 'notice')} dead.".lstrip()
+                question = f"{question if ids else ''} {count_phrase(len(notices), 'notice')} dead.".lstrip()
                 ids += notices
             confirm(question, yes=yes, dry_run=dry_run)
 
@@ -197,11 +197,14 @@ def replay(
             name = delivery_name(queue, dead_id)
             yield json.dumps({"reply_id": dead_id, "state": "pending"}) if as_json else f"replayed  {name}"
 
-        act(ids, deliver_again)
+        run_in_batches(ids, deliver_again)
 
 
 def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
-    """Return the labels of the tasks to retry. If only calls fit the filter, say what to do instead."""
+    """Return the labels of the retryable tasks that match a filter, keyed by task id.
+
+    If the filter matches only calls and questions, print a hint to retry their callers instead.
+    """
     names = labels_of(to_retry(queue, wanted))
     if not names and (call := next((task for task in found(queue, wanted) if task.caller), None)):
         command = suggested("show", str(call.caller)[:ID_CHARACTERS])
@@ -213,9 +216,9 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
-    """Print what the retries of these tasks may repeat or leave out, and return whether there is anything.
+    """Print warnings about work that retrying the given tasks may repeat or skip. Return whether there were any.
 
-    `names` has their labels.
+    `names` maps each task's id to its label.
     """
     task_ids = list(names)
     has_warned = False
@@ -231,20 +234,23 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
 
 
 def is_cancelled(queue: Queue, task_id: str) -> bool:
-    """Whether a task was cancelled meanwhile, as happens below another one that fits the same filter."""
+    """Return whether a task is cancelled.
+
+    In a bulk cancellation, a task may already have been cancelled along with an ancestor that matched the same filter.
+    """
     task = queue.task(task_id)
     return task is not None and task.state == CANCELLED
 
 
-def named(task: Task, *, dry_run: bool) -> dict[str, str]:
-    """Return the label of one task by its task id. A dry run ends here."""
+def single_task_label(task: Task, *, dry_run: bool) -> dict[str, str]:
+    """Return `{task_id: label}` for a single task. In a dry run, print the task's state and exit instead."""
     if dry_run:
         confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
     return {task.task_id: quoted_label(task)}
 
 
 def labels_of(tasks: Iterable[Task]) -> dict[str, str]:
-    """Return the labels of tasks by their task ids, and forget their payloads."""
+    """Return the label of each task, keyed by task id. The tasks and their payloads are not kept in memory."""
     names = {}
     with ProgressBar() as bar:
         for task in tasks:
@@ -254,37 +260,43 @@ def labels_of(tasks: Iterable[Task]) -> dict[str, str]:
 
 
 def dead_replies(queue: Queue, recipient: str | None) -> Iterator[Reply]:
-    """Yield all replies that were given up."""
+    """Yield the dead replies (those whose delivery was abandoned), optionally only those to one recipient."""
     after = None
     while page := queue.replies(state=DEAD, recipient=recipient, limit=1_000, after=after):
         yield from page
         after = page[-1]
 
 
-def counted(count: int, noun: str) -> str:
-    """Return, for example, `1 task is` or `2 replies are`."""
+def count_phrase(count: int, noun: str) -> str:
+    """Return a count with a singular or plural noun and verb, such as `1 task is` or `2 replies are`."""
     if count == 1:
         return f"1 {noun} is"
     return f"{count} {noun.removesuffix('y') + 'ies' if noun.endswith('y') else noun + 's'} are"
 
 
 def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
-    """Print what would happen, and end the command unless the user agrees. Without a terminal, go on."""
+    """Print a summary of what the command will affect, then ask for confirmation and exit if the user declines.
+
+    A dry run exits after the summary. The prompt is skipped with `yes`, or if standard input is not a terminal.
+    """
     print(question, file=sys.stderr)
     if dry_run:
         raise typer.Exit
-    ask_to_go_on(yes=yes)
+    ask_to_continue(yes=yes)
 
 
-def ask_to_go_on(*, yes: bool) -> None:
-    """End the command unless the user agrees. Without a terminal, go on."""
+def ask_to_continue(*, yes: bool) -> None:
+    """Ask for confirmation, and exit if the user declines. Skip the prompt with `yes`, or without a terminal."""
     with redirect_stdout(sys.stderr):
         if not (yes or not sys.stdin.isatty() or typer.confirm("Continue?")):
             raise typer.Exit
 
 
-def act(task_ids: list[str], action: Callable[[Sequence[str]], Lines], batch_size: int = 1) -> None:
-    """Do something with each batch. What is refused does not stop the others, but the command then exits with 1."""
+def run_in_batches(task_ids: list[str], action: Callable[[Sequence[str]], Lines], batch_size: int = 1) -> None:
+    """Apply `action` to the ids in batches, print the results, and exit.
+
+    A refused action does not stop the remaining batches, but makes the exit code 1.
+    """
     code = 0
     with ProgressBar() as bar:
         for at in range(0, len(task_ids), batch_size):

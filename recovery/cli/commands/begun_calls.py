@@ -1,4 +1,4 @@
-"""The calls that a cancellation may have reached too late."""
+"""Warns when `recovery cancel` cancels a call that had already started, and so may have taken effect."""
 
 from __future__ import annotations
 
@@ -16,8 +16,11 @@ from recovery.model.workflows.steps import StepKind
 from recovery.operations.step_status import StepStatus
 
 
-class BegunCalls:
-    """Warns of them when its block ends, below the command's own output."""
+class StartedCallWarnings:
+    """A context manager that collects warnings about cancelled calls that had already started.
+
+    The warnings are printed when the `with` block ends, so that they follow the command's own output.
+    """
 
     def __init__(self, queue: Queue, *, is_bulk: bool) -> None:
         self._queue = queue
@@ -32,24 +35,30 @@ class BegunCalls:
         for line in self._warnings:
             print(wrapped(line), file=sys.stderr)
 
-    def noting(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Pass tasks through. Of many, only callers and running calls are worth more queries."""
+    def track_candidates(self, tasks: Iterable[Task]) -> Iterator[Task]:
+        """Yield `tasks` unchanged, and remember the ones that are suspended or are running calls.
+
+        A bulk cancellation looks for started calls only in those tasks, which saves queries for all the others.
+        """
         for task in tasks:
             if task.state == SUSPENDED or (task.caller is not None and task.state == RUNNING):
                 self._callers.add(task.task_id)
             yield task
 
     @contextmanager
-    def watching(self, task_id: str) -> Iterator[None]:
-        """Enclose the cancellation of one task."""
+    def around_cancel(self, task_id: str) -> Iterator[None]:
+        """Wrap the cancellation of one task, and record a warning for each of its calls that had already started."""
         calls = list(open_calls(self._queue, task_id)) if task_id in self._callers or not self._is_bulk else []
         yield
         if calls:
-            self._warnings += warnings(self._queue, self._queue.task(task_id), calls)
+            self._warnings += started_call_warnings(self._queue, self._queue.task(task_id), calls)
 
 
 def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
-    """Yield the open calls of a task's latest retry, and theirs. A running call yields itself."""
+    """Recursively yield the open calls of a task, or of its latest retry if it was retried.
+
+    If the task is itself a running call, it is included too.
+    """
     if (task := queue.task(task_id)) is None:
         return
     if task.caller is not None and task.state == RUNNING:
@@ -61,8 +70,11 @@ def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
             yield from open_calls(queue, call.task_id)
 
 
-def warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Iterator[str]:
-    """After the cancellation, yield a line for each of those calls that had begun, even at the last moment."""
+def started_call_warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Iterator[str]:
+    """Yield a warning for each of `calls` that started before it was cancelled.
+
+    Call this after the cancellation. It reads the tasks again to catch calls that were claimed at the last moment.
+    """
     claimed = {task.task_id for task in whole_chain(queue, request) if task.attempts} if request else set()
     for call in calls:
         if call.state in (RUNNING, SUSPENDED) or call.task_id in claimed:

@@ -14,7 +14,7 @@ import typer
 from recovery import Dispatched, Queue, handlers
 from recovery.cli.command import Options
 from recovery.cli.commands.work import Once
-from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError, blaming
+from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError, as_option_error
 from recovery.cli.input.targets import Target, checked_targets
 from recovery.cli.options import (
     AsJson,
@@ -144,7 +144,7 @@ class DeliverOptions(Options):
         if self.page_url is not None:
             if not self.questions:
                 raise UsageError("page_url", "--page-url is for the links to questions. Add --questions.")
-            with blaming("page_url"):
+            with as_option_error("page_url"):
                 checked_page_url(self.page_url)
         return targets
 
@@ -169,7 +169,7 @@ class DeliverOptions(Options):
             print(wrapped(f"Warning: {warning} Set the page's address with --page-url."), file=sys.stderr, flush=True)
         with (
             open_with_retry(Queue, self.url, self.table_prefix) as queue,
-            target.opened(self.to_prefix, self.to_schema, function) as receiver,
+            target.open_receiver(self.to_prefix, self.to_schema, function) as receiver,
         ):
             recipients = [target.name] if target.name else None
             dispatcher = Dispatcher(
@@ -184,7 +184,7 @@ def _is_local(url: str) -> bool:
 
 
 def delivery_name(queue: Queue, delivery_id: str) -> str:
-    """Return what a reply or a notice is called in a log, which must not have the words of a question."""
+    """Return the name that identifies a reply or a notice in log lines. It never includes a question's text."""
     if not delivery_id.startswith(NOTICE_PREFIX):
         return message_name(queue, delivery_id.removeprefix(REPLY_PREFIX))
     task_id = delivery_id.removeprefix(NOTICE_PREFIX)
@@ -193,13 +193,13 @@ def delivery_name(queue: Queue, delivery_id: str) -> str:
 
 
 def delivery_text(queue: Queue, dispatched: Dispatched) -> str:
-    """What is printed for one delivery. If the reply is dead, also how to find out more."""
+    """Format the result of one delivery as text. For a dead reply, add the `recovery show` command for its task."""
     task_id = dispatched.reply_id.partition(":")[2]
     text = f"{dispatched.state:<7}  {delivery_name(queue, dispatched.reply_id)}"
     text += "  The receiver already had it." if dispatched.duplicate else ""
     if dispatched.state in (PENDING, DEAD):
-        story = queue.explain(task_id)
-        if delivery := story.reply or story.notice:
+        explanation = queue.explain(task_id)
+        if delivery := explanation.reply or explanation.notice:
             text += f"  {one_line(delivery.last_error)}"
     text += "  It will be delivered again." if dispatched.state == PENDING else ""
     return f"{text}\n         See: {suggested('show', task_id[:12])}" if dispatched.state == DEAD else text

@@ -12,7 +12,7 @@ import typer
 from recovery import Queue, QueueLimit, QueueStatus
 from recovery.cli.command import Options
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
-from recovery.cli.options import AsJson, UrlOrService, opened
+from recovery.cli.options import AsJson, UrlOrService, open_database
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import one_line
 from recovery.model.suggestions import suggested
@@ -42,7 +42,7 @@ class LimitOptions(Options):
 
     def run(self) -> int:
         self._check()
-        with opened(Queue, self.url, self.table_prefix) as queue:
+        with open_database(Queue, self.url, self.table_prefix) as queue:
             statuses = self._statuses(queue)
             if self.name is not None and (self.remove or self._has_limits()):
                 queue.limit(self.name, rate=self.rate, running=self.running, fair=self.fair)
@@ -75,18 +75,21 @@ class LimitOptions(Options):
             raise UsageError("name", "Name the queue, for example: recovery limit mail --rate 600/minute")
 
     def _statuses(self, queue: Queue) -> list[QueueStatus]:
-        """Return the queue that is named, or else all that have limits."""
+        """Return the status of the named queue, or of every queue that has limits if no queue was named."""
         limited = [status for status in queue.queues(with_ended=False) if status.limit]
         if self.name is None:
             return limited
-        queue.has_open([self.name])  # This refuses a token that may not see the queue, and so cannot tell.
+        queue.has_open([self.name])  # Raises if the token may not see the queue, instead of reporting no limits.
         return [
-            next((one for one in limited if one.queue == self.name), QueueStatus(self.name, 0, 0, 0, 0, None, None))
+            next(
+                (status for status in limited if status.queue == self.name),
+                QueueStatus(self.name, 0, 0, 0, 0, None, None),
+            )
         ]
 
 
 def describe_limit(status: QueueStatus) -> str:
-    """Return the limits of a queue and, if they are why its tasks wait, say so."""
+    """Format a queue's limits as text. If the limits are making tasks wait, include the reason."""
     limit = status.limit or QueueLimit()
     lines = [wrapped(one_line(f"Limits of {status.queue!r}: {limit}."))]
     if limit.reason and (status.waiting or limit.held_until):

@@ -18,7 +18,7 @@ from recovery.cli.options import (
     DatabaseOrService,
     TaskId,
     call_with_retry,
-    explained,
+    explain_or_exit,
 )
 from recovery.model.encoding.display import harmless, one_line
 from recovery.model.logs import Log, without_colours
@@ -45,31 +45,31 @@ def logs(
     did not succeed.
     """
     with database.open() as queue:
-        story = explained(queue, task_id)
-        story = story if exact else latest_retry(queue, story.task) or story
+        explanation = explain_or_exit(queue, task_id)
+        explanation = explanation if exact else latest_retry(queue, explanation.task) or explanation
         printer = Printer(as_json=as_json)
-        if story.task.retry_of is not None:
-            earlier = suggested("logs", story.task.retry_of[:ID_CHARACTERS], exact=True)
+        if explanation.task.retry_of is not None:
+            earlier = suggested("logs", explanation.task.retry_of[:ID_CHARACTERS], exact=True)
             printer.remark(f"This is a retry. For the earlier log: {earlier}")
         if follow:
-            raise typer.Exit(follow_to_end(queue, story.task_id, printer))
-        if (log := queue.logs(story.task_id)) is None:
-            printer.remark(f"The task is {story.task.state}, and has reported no output or progress.")
+            raise typer.Exit(follow_to_end(queue, explanation.task_id, printer))
+        if (log := queue.logs(explanation.task_id)) is None:
+            printer.remark(f"The task is {explanation.task.state}, and has reported no output or progress.")
         else:
-            printer.print_news(log)
+            printer.print_changes(log)
             printer.end_line()
 
 
 class Printer:
-    """Prints each part of a log once."""
+    """Prints a task's log incrementally, so that repeated polling does not print the same output twice."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
         self._last = Log()
         self._is_in_line = False
 
-    def print_news(self, log: Log) -> None:
-        """Print what has changed since the last call."""
+    def print_changes(self, log: Log) -> None:
+        """Print the output and progress that were added to the log since the previous call."""
         last, self._last = self._last, log
         output = log.after(last.end)
         if self._as_json:
@@ -85,40 +85,45 @@ class Printer:
             self.remark(f"Progress: {log.progress_line()}")
 
     def remark(self, text: str) -> None:
-        """Print a line of our own."""
+        """Print a status message to standard error, separate from the task's own output."""
         self.end_line()
         print(one_line(text), file=sys.stderr, flush=True)
 
     def end_line(self) -> None:
-        """End the output's last line on a terminal."""
+        """Print a newline if standard output is a terminal and the task's output stopped in the middle of a line."""
         if self._is_in_line and sys.stdout.isatty():
             print(flush=True)
         self._is_in_line = False
 
 
-def say_what_it_waits_for(story: Explanation, printer: Printer) -> None:
-    """Print why a task does not run, and how to follow its first open call."""
-    printer.remark(f"Waiting: {for_this_database(story.next)}")
-    calls = [step.task_id for step in story.steps if step.state in TASK_OPEN and step.kind == StepKind.CALL]
+def print_wait_reason(explanation: Explanation, printer: Printer) -> None:
+    """Print why a task is not running. If it has an open call, also print the command to follow that call's log."""
+    printer.remark(f"Waiting: {for_this_database(explanation.next)}")
+    calls = [step.task_id for step in explanation.steps if step.state in TASK_OPEN and step.kind == StepKind.CALL]
     if calls and calls[0]:
         printer.remark(f"For the call's output: {suggested('logs', calls[0][:ID_CHARACTERS], follow=True)}")
 
 
 def follow_to_end(queue: Queue, task_id: str, printer: Printer) -> int:
-    """Print output as it comes, and what the task waits for whenever it does not run. Return the exit code."""
+    """Print a task's output as it arrives until the task ends, and return the exit code.
+
+    Whenever the task starts waiting, print the reason.
+    """
     state = RUNNING
     last_next = ""
     while True:
-        # In this order: the last output is stored together with the end.
-        story, log = call_with_retry(lambda: (queue.explain(task_id), queue.logs(task_id)))
+        # Read the state before the log, because the final output is committed together with the final state.
+        explanation, log = call_with_retry(lambda: (queue.explain(task_id), queue.logs(task_id)))
         if log is not None:
-            printer.print_news(log)
-        if story.task.state in TASK_ENDED:
-            printer.remark(f"Ended: {story.ending}")
-            return int(story.task.state != DONE)
-        # Between two looks, a suspended task can run and begin to wait for something else.
-        if story.task.state not in (state, RUNNING) or (story.task.state == SUSPENDED and story.next != last_next):
-            say_what_it_waits_for(story, printer)
-        state = story.task.state
-        last_next = story.next
+            printer.print_changes(log)
+        if explanation.task.state in TASK_ENDED:
+            printer.remark(f"Ended: {explanation.ending}")
+            return int(explanation.task.state != DONE)
+        # Between two polls, a suspended task can resume and then suspend again for a different reason.
+        if explanation.task.state not in (state, RUNNING) or (
+            explanation.task.state == SUSPENDED and explanation.next != last_next
+        ):
+            print_wait_reason(explanation, printer)
+        state = explanation.task.state
+        last_next = explanation.next
         time.sleep(POLL_SECONDS if state == RUNNING else 4 * POLL_SECONDS)

@@ -13,11 +13,11 @@ import typer
 from recovery import Queue
 from recovery.agents.mcp import Role, serve
 from recovery.agents.programs.supervisor import MARK
-from recovery.cli.options import TablePrefix, call_with_retry, in_schema, opened
+from recovery.cli.options import TablePrefix, call_with_retry, in_schema, open_database
 from recovery.storage.settings import hide_urls, is_service, url_or_default
 
 START_SECONDS: Final = 6.0
-"""How long to wait for the database at the start. Agents' programs give up after 10 seconds."""
+"""The time to wait for the database at startup. Agents give up on an MCP server after 10 seconds."""
 
 Principal = Annotated[
     str | None, typer.Option("--as", metavar="NAME", help="The agent's name. Not needed with a token.")
@@ -50,7 +50,7 @@ def mcp(
     if run is None and started_by_worker and principal is None:
         run = Path(started_by_worker)
     if run is not None and (run / "mcp.json").exists():
-        # A worker has started the agent. The URL may have a password, so it is in no command line.
+        # A worker started the agent. The URL may contain a password, so it is passed in a file, not as an argument.
         started = json.loads((run / "mcp.json").read_text())
         role = Role(started["principal"], tuple(started["to"]), run=run, asks=tuple(started.get("ask", ())))
         limits = {} if is_service(started["url"]) else started.get("limits", {})
@@ -60,13 +60,16 @@ def mcp(
     url = url_or_default(url)
     if principal is None and (to or queue) and not is_service(url):
         raise typer.BadParameter("Name the agent with --as.")
-    # Without a name there are no tools: the agent was started by somebody who has only configured this server.
+    # Without --as, no tools are offered. That happens if this server is registered, but no worker started the agent.
     hide_urls(url)
     start(url, table_prefix, Role(principal, tuple(to or ()), queue))
 
 
 def start(url: str, table_prefix: str, role: Role, **limits: int) -> None:
-    """Open the database once, so that a person can read what is wrong with it, then serve the tools."""
+    """Check that the database can be opened, and then serve the MCP tools.
+
+    Checking first means that a database problem is reported as a readable error at startup.
+    """
     until = time.monotonic() + START_SECONDS
-    call_with_retry(lambda: opened(Queue, url, table_prefix, principal=role.principal).close(), until)
+    call_with_retry(lambda: open_database(Queue, url, table_prefix, principal=role.principal).close(), until)
     serve(url, table_prefix, role, **limits)

@@ -18,7 +18,7 @@ from recovery.cli.options import (
     AsJson,
     By,
     DatabaseOrService,
-    explained,
+    explain_or_exit,
 )
 from recovery.cli.output.terminal import clock_time, error_text, quotation, wrapped
 from recovery.model.encoding.display import one_line, quoted_text
@@ -43,13 +43,13 @@ def questions(*, to: Person = None, database: DatabaseOrService, as_json: AsJson
             for task in tasks:
                 print(json.dumps(asdict(task)))
         elif tasks:
-            print(described(queue, tasks, database.url))
+            print(format_questions(queue, tasks, database.url))
         else:
             print("There are no open questions.", file=sys.stderr)
 
 
-def described(queue: Queue, tasks: list[Task], url: str) -> str:
-    """Return a paragraph for each question."""
+def format_questions(queue: Queue, tasks: list[Task], url: str) -> str:
+    """Format questions as text, with one paragraph per question."""
     requests = requests_of(tasks, queue.task)
     return "\n\n".join("\n".join(_lines(task, requests.get(task.task_id), url)) for task in tasks)
 
@@ -89,12 +89,13 @@ def answer(
     with database.open() as queue:
         if is_service(database.url) and by not in (None, queue.settings.principal):
             refuse(f"This token belongs to {queue.settings.principal!r}. To answer as {by!r}, use that person's token.")
-        task = explained(queue, task_id).task
-        if not task.is_question:  # By now, a request could wait for another question than the one that was read.
-            if asked := [one for one in queue.questions() if one.root == (task.root or task.task_id)]:
+        task = explain_or_exit(queue, task_id).task
+        # A request's id is not accepted, because the request may now be waiting for a question the user has not read.
+        if not task.is_question:
+            if asked := [question for question in queue.questions() if question.root == (task.root or task.task_id)]:
                 refuse(
                     "This task is not a question. Its request has these open questions:",
-                    described(queue, asked, database.url),
+                    format_questions(queue, asked, database.url),
                 )
             refuse(f"This task is not a question. Use an id from: {suggested('questions')}")
         try:
@@ -106,6 +107,6 @@ def answer(
 
 
 def refuse(sentence: str, *paragraphs: str) -> NoReturn:
-    """Print why there is no answer, and exit with 1."""
+    """Print why the answer was refused, and exit with code 1."""
     print(error_text(one_line(sentence)), *paragraphs, sep="\n\n", file=sys.stderr)
     raise typer.Exit(1)

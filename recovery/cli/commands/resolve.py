@@ -16,12 +16,12 @@ from recovery.cli.commands.actions import (
     Lines,
     OneTask,
     Yes,
-    act,
-    ask_to_go_on,
+    ask_to_continue,
     confirm,
-    counted,
+    count_phrase,
     labels_of,
-    named,
+    run_in_batches,
+    single_task_label,
 )
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
@@ -31,7 +31,7 @@ from recovery.cli.options import (
     By,
     DatabaseOrService,
     Why,
-    explained,
+    explain_or_exit,
     message_name,
 )
 from recovery.cli.output.terminal import wrapped
@@ -76,16 +76,20 @@ def resolve(
     value = _parsed(result)
     with database.open() as queue:
         if task_id is not None:
-            story = explained(queue, task_id)
-            warnings = [] if result is None else warnings_of_result(queue, latest_retry(queue, story.task) or story)
+            explanation = explain_or_exit(queue, task_id)
+            warnings = (
+                []
+                if result is None
+                else warnings_of_result(queue, latest_retry(queue, explanation.task) or explanation)
+            )
             for warning in warnings:
                 print(wrapped(f"Warning: {warning[0].upper()}{warning[1:]}."), file=sys.stderr)
-            names = named(story.task, dry_run=dry_run)
+            names = single_task_label(explanation.task, dry_run=dry_run)
             if warnings:
-                ask_to_go_on(yes=yes)
+                ask_to_continue(yes=yes)
         else:
             names = labels_of(to_retry(queue, wanted))
-            confirm(f"{counted(len(names), 'task')} {wanted.state}, and not resolved.", yes=yes, dry_run=dry_run)
+            confirm(f"{count_phrase(len(names), 'task')} {wanted.state}, and not resolved.", yes=yes, dry_run=dry_run)
 
         def settle(batch: Sequence[str]) -> Lines:
             (ended_id,) = batch
@@ -94,9 +98,9 @@ def resolve(
             resolved = queue.resolve(ended_id, value, by=by, why=why)
             verb = "closed" if result is None else "resolved"
             text = f"{'already ' * resolved.duplicate}{verb}  {resolved.task_id[:ID_CHARACTERS]}  {names[ended_id]}"
-            yield json.dumps(asdict(resolved)) if as_json else text + _what_follows(resolved)
+            yield json.dumps(asdict(resolved)) if as_json else text + _next_step_text(resolved)
 
-        act(list(reversed(names)), settle)
+        run_in_batches(list(reversed(names)), settle)
 
 
 def _parsed(result: str | None) -> Any:
@@ -104,7 +108,7 @@ def _parsed(result: str | None) -> Any:
     return NO_RESULT if result is None else parsed_json(result, "--result", remedy)
 
 
-def _what_follows(resolved: Resolved) -> str:
+def _next_step_text(resolved: Resolved) -> str:
     if resolved.request is not None:
         return f"\nIts request continues as task {resolved.request[:ID_CHARACTERS]}."
     if not resolved.failed_calls:

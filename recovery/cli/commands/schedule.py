@@ -13,7 +13,7 @@ import typer
 
 from recovery import InvalidEnvelope, Message, PayloadCollision, Queue, Schedule
 from recovery.cli.command import DatabaseCommand, Options, OptionsCommand
-from recovery.cli.input.limits import AttemptsMax, check_settings, chosen
+from recovery.cli.input.limits import AttemptsMax, check_settings, without_none
 from recovery.cli.input.mistakes import Mistakes, OptionError, UsageError
 from recovery.cli.options import (
     AsJson,
@@ -25,7 +25,7 @@ from recovery.cli.options import (
     Title,
     Why,
     duration,
-    opened,
+    open_database,
 )
 from recovery.cli.output.terminal import LABEL_CELLS, print_error, wrapped
 from recovery.model.cron import checked_zone
@@ -108,7 +108,7 @@ class ScheduleOptions(Options):
 
     def run(self) -> int:
         message, settings = self._checked()
-        with opened(Queue, self.url, self.table_prefix, **settings) as queue:
+        with open_database(Queue, self.url, self.table_prefix, **settings) as queue:
             try:
                 added = queue.add_schedule(
                     self.name,
@@ -132,13 +132,13 @@ class ScheduleOptions(Options):
             checked_times(self.cron, self.every, "UTC")
         with mistakes.about("zone"):
             checked_zone(self.zone)
-        check_settings(chosen(attempts_max=self.attempts_max), mistakes)
+        check_settings(without_none(attempts_max=self.attempts_max), mistakes)
         with mistakes.about("", {name: name for name in vars(self)} | {"--as": "principal"}):
             self._checked()
         return mistakes
 
     def _checked(self) -> tuple[Message, dict[str, Any]]:
-        """Return the message, and the settings of the queue that sends it."""
+        """Validate the options, and return the scheduled message and the settings for opening the queue."""
         if self.no_reply and self.reply_to is not None:
             raise UsageError("no_reply", "Give --reply-to or --no-reply, not both.")
         recipient = None if self.no_reply else SENDER
@@ -153,14 +153,14 @@ class ScheduleOptions(Options):
             title=self.title,
             keep=self.keep,
         )
-        settings = chosen(principal=checked_text(self.principal, "--as"), attempts_max=self.attempts_max)
+        settings = without_none(principal=checked_text(self.principal, "--as"), attempts_max=self.attempts_max)
         times = checked_times(self.cron, self.every, self.zone)
         checked_schedule(self.name, times, message, self.missed, self.overlap, Settings(**settings))
         return message, settings
 
 
 def payload_of(text: str | None, payload: str | None) -> Any:
-    """Return what a schedule sends. With neither argument, that is an empty object."""
+    """Return the payload for a schedule's TEXT argument or --payload option, or `{}` if neither was given."""
     if text is not None and payload is not None:
         raise UsageError("payload", "Give TEXT or --payload, not both.")
     return parsed_json("{}" if payload is None else payload, "payload") if text is None else {"prompt": text}
@@ -177,7 +177,7 @@ def list_schedules(*, database: Database, as_json: AsJson = False) -> None:
 
 
 def describe(queue: Queue, schedule: Schedule, *, with_notes: bool = True) -> str:
-    """Return a schedule for people, with all times in its own zone."""
+    """Format a schedule as readable text, with all times in the schedule's time zone."""
     lines = [f"  {label:<10}{one_line(text)}" for label, text in _facts(queue, schedule, with_notes=with_notes)]
     return wrapped("\n".join([schedule.name, *lines]), LABEL_CELLS)
 

@@ -23,9 +23,9 @@ from recovery import (
     Unauthorized,
     WrongState,
 )
-from recovery.cli.commands.wait import answered
+from recovery.cli.commands.wait import wait_and_print
 from recovery.cli.input.files import STANDARD_INPUT, has_unread_input, open_input, position, read_text, text_chunks
-from recovery.cli.input.limits import AttemptsMax, chosen
+from recovery.cli.input.limits import AttemptsMax, without_none
 from recovery.cli.input.reader import SUFFIXES, Entry, MessageReader, is_message_file, iso_time
 from recovery.cli.options import (
     ID_CHARACTERS,
@@ -36,7 +36,7 @@ from recovery.cli.options import (
     Sender,
     Title,
     duration,
-    explained,
+    explain_or_exit,
 )
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import error_text, print_error
@@ -48,7 +48,7 @@ from recovery.model.validation import JSON_BYTES_MAX, checked_text
 from recovery.storage.settings import WEEK_SECONDS, is_service
 
 BATCH_MESSAGES: Final = 3_000
-"""Few enough that workers do not wait long for SQLite's write lock."""
+"""The maximum number of messages per transaction. It keeps workers from waiting long for SQLite's write lock."""
 REFUSALS: Final = (InvalidEnvelope, Unauthorized, PayloadCollision)
 ACK_FIELDS: Final = tuple(field.name for field in fields(Ack))
 
@@ -164,28 +164,34 @@ def send(
     }.items():
         if None not in values:
             raise typer.BadParameter(f"Give {flags}, not both.")
-    options = chosen(priority=priority, max_attempts=max_attempts, budget_usd=budget_usd, key=key, if_open=if_open)
-    options |= chosen(delay=delay, run_at=moment(run_at, "--run-at"), title=title, traceparent=traceparent)
-    options |= chosen(expires_in=expires_in, deadline=moment(deadline, "--deadline"), keep=keep)
-    options |= {"reply_to": None} if no_reply else chosen(reply_to=reply_to)
+    options = without_none(
+        priority=priority, max_attempts=max_attempts, budget_usd=budget_usd, key=key, if_open=if_open
+    )
+    options |= without_none(
+        delay=delay, run_at=parse_timestamp(run_at, "--run-at"), title=title, traceparent=traceparent
+    )
+    options |= without_none(expires_in=expires_in, deadline=parse_timestamp(deadline, "--deadline"), keep=keep)
+    options |= {"reply_to": None} if no_reply else without_none(reply_to=reply_to)
     source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
-    own = {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
-    with database.open(**own, **chosen(attempts_max=attempts_max)) as queue:
-        sending = Sending(queue, checked_text(to, "--to"), as_json=as_json, waits=wait, options=options)
+    sender_settings = (
+        {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
+    )
+    with database.open(**sender_settings, **without_none(attempts_max=attempts_max)) as queue:
+        sender = MessageSender(queue, checked_text(to, "--to"), as_json=as_json, waits=wait, options=options)
         if continued is not None:
-            sending.continue_task(continued, source)
+            sender.continue_task(continued, source)
         elif source.file is None:
-            sending.send_one(source.payload(), message_id)
+            sender.send_one(source.payload(), message_id)
         else:
-            sending.send_file(source.file)
+            sender.send_file(source.file)
         source.warn_of_unused()
-        codes = [answered(queue, task_id, WEEK_SECONDS, as_json=as_json) for task_id in sending.awaited]
+        codes = [wait_and_print(queue, task_id, WEEK_SECONDS, as_json=as_json) for task_id in sender.awaited]
     raise typer.Exit(max(codes, default=0))
 
 
-def moment(text: str | None, flag: str) -> float | None:
-    """Return the seconds since the epoch that an option names, if it was given."""
+def parse_timestamp(text: str | None, flag: str) -> float | None:
+    """Parse an option's ISO 8601 or Unix time into seconds since the epoch. Return None if `text` is None."""
     if text is None:
         return None
     if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is a duration or a year.
@@ -200,7 +206,7 @@ def moment(text: str | None, flag: str) -> float | None:
 
 @dataclass
 class Source:
-    """What to send: a file of messages, a payload, or else a text with its attachments."""
+    """The input of `recovery send`: a file of messages, a JSON payload, or a text with optional attachments."""
 
     text: str | None
     file: str | None
@@ -209,7 +215,10 @@ class Source:
     payload_json: str | None = None
 
     def add_arguments(self, first: str | None, second: str | None) -> None:
-        """Decide what the arguments mean, beside the options."""
+        """Interpret the positional arguments as a text, a file of messages or an attachment.
+
+        Raises BadParameter if they conflict with the options.
+        """
         if self.payload_json is not None:
             if self.attachments or (first, self.text, self.file) != (None, None, None):
                 raise typer.BadParameter(
@@ -237,7 +246,7 @@ class Source:
             raise typer.BadParameter("Send one file of messages at a time. Attachments can only be added to text.")
 
     def payload(self) -> dict[str, Any]:
-        """Return the payload of the one message."""
+        """Return the payload for a single message: the --payload object, or else the text as `{"prompt": ...}`."""
         if self.payload_json is None:
             return {"prompt": self.prompt()}
         remedy = """--payload must be a JSON object in quotes, such as '{"order": 7}'."""
@@ -246,7 +255,7 @@ class Source:
         return payload
 
     def prompt(self) -> str:
-        """Return the text, then each attachment under its name."""
+        """Return the text followed by the attachments. Each attached file is preceded by its name."""
         parts = [] if self.text is None else [self.text]
         for name in self.attachments:
             content = read_text(name, JSON_BYTES_MAX)
@@ -256,7 +265,7 @@ class Source:
         return "\n\n".join(parts)
 
     def warn_of_unused(self) -> None:
-        """Say what was given, but not sent."""
+        """Warn about input that was ignored: --id used with a file of messages, or unread data on standard input."""
         if self.file is not None and self.message_id is not None:
             warn("--id was ignored, because it applies only to TEXT. In a file, give each message a message_id.")
         if STANDARD_INPUT not in (self.file, *self.attachments) and has_unread_input():
@@ -264,7 +273,7 @@ class Source:
 
 
 def json_object(text: str) -> dict[str, Any] | None:
-    """Return the JSON object that a text is, or None."""
+    """Parse `text` as a JSON object. Return None if it is invalid JSON or another kind of value."""
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):
@@ -273,7 +282,7 @@ def json_object(text: str) -> dict[str, Any] | None:
 
 
 def warn_of_other_meaning(text: str) -> None:
-    """Warn if a text was probably meant as a payload or a file."""
+    """Warn if the TEXT argument looks as if it was meant to be a JSON payload or a file name."""
     if json_object(text) is not None:
         warn('This JSON is sent as text, in {"prompt": TEXT}. Use --payload or --text to be explicit.')
     elif os.path.isfile(text):  # noqa: PTH113 - a Path raises for a long text
@@ -288,15 +297,15 @@ def warn(sentence: str) -> None:
 
 
 @dataclass
-class Sending:
-    """Stores messages, and prints a line for each after its COMMIT."""
+class MessageSender:
+    """Stores messages in the queue, and prints a line for each one after it is committed."""
 
     queue: Queue
     to: str
     as_json: bool
     waits: bool
     options: dict[str, Any] = field(default_factory=dict)
-    """Of a text, and of each message in a file that does not set them."""
+    """The message options from the command line. For messages in a file, they are only defaults."""
     awaited: list[str] = field(default_factory=list)
     _bar: ProgressBar = field(default_factory=ProgressBar)
     _stored: int = 0
@@ -308,12 +317,12 @@ class Sending:
         self._report([self.queue.send(self.to, payload, message_id=message_id, **self.options)], [message_id])
 
     def continue_task(self, identity: str, source: Source) -> None:
-        """Store a text as the continuation of a task."""
+        """Send a follow-up message that continues the agent conversation of the task `identity` (--continue)."""
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
         if self.options.keys() - {"title"}:
             raise typer.BadParameter("A continuation inherits the key and other options of its task. Leave them out.")
-        task = explained(self.queue, identity).task
+        task = explain_or_exit(self.queue, identity).task
         if self.to not in (DEFAULT_QUEUE, task.queue):
             raise typer.BadParameter(f"The task continues in its own queue, {task.queue!r}. Leave out --to.")
         message_id = str(generated_id()) if source.message_id is None else source.message_id
@@ -350,7 +359,10 @@ class Sending:
             raise self._stopped(reader.line, reader.item, error) from error
 
     def _store(self, entries: Sequence[Entry]) -> None:
-        """Store messages in one transaction. If one is refused, find it by halving, and store those before it."""
+        """Store messages in one transaction.
+
+        If the batch is refused, bisect it to find the offending message, store the messages before that one, and exit.
+        """
         envelopes = [entry.envelope for entry in entries]
         auth = AuthContext(str(self.queue.settings.principal))
         try:
@@ -366,7 +378,11 @@ class Sending:
         self._report(acks, [envelope.message_id for envelope in envelopes])
 
     def _report(self, acks: Sequence[Ack], message_ids: Sequence[str]) -> None:
-        """Say that messages are stored. With --wait, standard output has only the results."""
+        """Count the stored messages, and print a line for each one.
+
+        With --wait, standard output is reserved for results, so the lines go to standard error (or nowhere, with
+        --json).
+        """
         self._stored += len(acks)
         if self.waits:
             self.awaited += [ack.task_id for ack in acks]
@@ -381,7 +397,10 @@ class Sending:
         )
 
     def _stopped(self, line: int, item: int, error: RecoveryError) -> typer.Exit:
-        """Say where sending has stopped, why, and how to go on."""
+        """Print an error with the input line that failed, the reason, and how to resume.
+
+        Return the `typer.Exit` for the caller to raise.
+        """
         is_refused = isinstance(error, REFUSALS)
         place = f"Line {line}" + (f" (item {item} of the list)" if item else "")
         sentences = [f"{place} was {'refused' if is_refused else 'not confirmed'}.", str(error)]

@@ -13,7 +13,7 @@ import typer
 
 from recovery import Concern, FunctionStats, Queue, QueueFlow, QueueStatus, Task, WorkerStatus
 from recovery.cli.commands.limit import describe_limit
-from recovery.cli.options import AsJson, By, Database, Why, duration, shown
+from recovery.cli.options import AsJson, By, Database, Why, duration, redacted_url
 from recovery.cli.output.terminal import clock_time, cut, table, table_with_notes, wrapped
 from recovery.model.durations import ago, span
 from recovery.model.encoding.display import one_line, printable
@@ -42,9 +42,11 @@ def status(*, totals: Totals = None, database: Database, as_json: AsJson = False
     """Show waiting and running tasks, workers, and what needs attention."""
     with database.open() as queue:
         if as_json:
-            print(json.dumps(facts(queue, totals=totals is not False)))
+            print(json.dumps(status_document(queue, totals=totals is not False)))
         else:
-            print("\n".join([printable(f"Database  {shown(database.url)}"), "", *overview(queue, totals=totals)]))
+            print(
+                "\n".join([printable(f"Database  {redacted_url(database.url)}"), "", *overview(queue, totals=totals)])
+            )
 
 
 def watch(
@@ -59,18 +61,20 @@ def watch(
     with database.open() as queue:
         try:
             while True:
-                lines = [cut(f"{time.strftime('%H:%M:%S')}  {shown(database.url)}"), "", *overview(queue)]
+                lines = [cut(f"{time.strftime('%H:%M:%S')}  {redacted_url(database.url)}"), "", *overview(queue)]
                 print(clear + "\n".join(lines), flush=True)
                 time.sleep(every)
         except KeyboardInterrupt:
             print()
 
 
-def facts(queue: Queue, *, totals: bool) -> dict[str, Any]:
-    """Return everything as one object."""
+def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
+    """Return the JSON object that `recovery status --json` prints."""
     current = queue.overview()
     queues = (
-        [asdict(one) for one in queue.queues()] if totals else [asdict(one) | {"ended": None} for one in current.queues]
+        [asdict(status) for status in queue.queues()]
+        if totals
+        else [asdict(status) | {"ended": None} for status in current.queues]
     )
     return (asdict(queue.counts()) if totals else {}) | {
         "queues": queues,
@@ -82,7 +86,10 @@ def facts(queue: Queue, *, totals: bool) -> dict[str, Any]:
 
 
 def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
-    """Return the lines of `status`. By default, ended tasks are counted only while that is quick."""
+    """Return the lines that `recovery status` prints.
+
+    If `totals` is None, ended tasks are counted only if the database is small enough for that to be fast.
+    """
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
     lines = queue_lines(queue.queues() if totals else current.queues, current.as_of, totals=totals)
@@ -108,7 +115,10 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
 
 
 def concern_lines(concern: Concern) -> Iterator[str]:
-    """Yield what needs attention, and its command. Failures have their largest groups, each with its own."""
+    """Yield the lines that describe one problem needing attention, ending with a suggested command.
+
+    For failures, also list the largest groups of similar errors, each with its own command.
+    """
     yield wrapped(f"  {one_line(concern.headline or concern.sentence)}")
     for group in concern.groups[:GROUPS_MAX]:
         count = f"about {group.count}" if group.is_estimate else str(group.count)
@@ -123,7 +133,7 @@ def concern_lines(concern: Concern) -> Iterator[str]:
 
 
 def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
-    """Return the table of arrivals, endings and slots."""
+    """Return a table of each queue's busy slots, and of its tasks that arrived and ended in the last minute."""
     rows = [("LAST MINUTE", "ARRIVED", "ENDED", "BUSY SLOTS")]
     for flow in flows:
         about = "~" * flow.is_estimate
@@ -133,7 +143,7 @@ def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
 
 
 def function_lines(functions: Sequence[FunctionStats]) -> list[str]:
-    """Return the table of the task functions."""
+    """Return a table of each task function's outcome counts and run times in the last hour."""
     rows: list[tuple[str, ...]] = [("LAST HOUR", "DONE", "FAILED", "MEDIAN", "P95")]
     for stats in functions[:FUNCTIONS_MAX]:
         counts = (f"{'~' * stats.is_estimate}{count}" for count in (stats.done, stats.failed))
@@ -144,23 +154,31 @@ def function_lines(functions: Sequence[FunctionStats]) -> list[str]:
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:
-    """Return the table of the queues. A name that has only questions is a person, and appears under attention."""
-    # An event is no work, and a wait for one is already counted as the task that is suspended.
-    queues = [replace(one, ended=one.ended - one.events, blocked=one.blocked - one.event_waits) for one in queues]
-    queues = [one for one in queues if replace(one, asked=0) != QueueStatus(one.queue, 0, 0, 0, 0, None, None)]
+    """Return a table of task counts per queue.
+
+    Queues that contain only questions are omitted. They represent people, and are listed under "Needs attention".
+    """
+    # Do not count events as tasks. A wait for an event is already counted through its suspended task.
+    queues = [
+        replace(status, ended=status.ended - status.events, blocked=status.blocked - status.event_waits)
+        for status in queues
+    ]
+    queues = [
+        status for status in queues if replace(status, asked=0) != QueueStatus(status.queue, 0, 0, 0, 0, None, None)
+    ]
     if not queues:
         return ["There are no tasks." if totals else "There are no open tasks."]
-    parked = [state for state in TASK_PARKED if state != ASKED and any(getattr(one, state) for one in queues)]
+    parked = [state for state in TASK_PARKED if state != ASKED and any(getattr(status, state) for status in queues)]
     counts = ["waiting", "later", "running", *parked, *(["ended"] if totals else [])]
     rows = [("QUEUE", *map(str.upper, counts), "OLDEST", "")]
-    for one in queues:
-        oldest = "" if one.oldest_at is None else ago(now - one.oldest_at)
-        rows.append((one.queue, *(str(getattr(one, name)) for name in counts), oldest, one.paused or ""))
+    for status in queues:
+        oldest = "" if status.oldest_at is None else ago(now - status.oldest_at)
+        rows.append((status.queue, *(str(getattr(status, name)) for name in counts), oldest, status.paused or ""))
     return table_with_notes(rows, numbers=range(1, len(counts) + 2))
 
 
 def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> list[str]:
-    """Return the table of the workers, and their pauses."""
+    """Return a table of the active workers, followed by a line for each queue that a worker has paused."""
     if not workers:
         return ["No active workers: none has a recent heartbeat."]
     rows = [("WORKER", "QUEUES", "SEEN", "WORKS ON")]
@@ -176,7 +194,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
 
 
 def running_label(task: Task, now: float) -> str:
-    """Return a running task, after the time that it has run."""
+    """Return a running task's label, prefixed with its elapsed run time."""
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 

@@ -1,4 +1,8 @@
-"""The commands that take a step, for a program that does not use the quicker command in its PATH."""
+"""The workflow step commands for scripts: `call`, `ask`, `wait-for`, `sleep` and `once`.
+
+A worker puts a faster `recovery` command on a script's PATH. This module is used when a script runs the full command
+instead.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,6 @@ from recovery.agents.programs import step_commands
 
 
 def step(context: typer.Context) -> None:
-    """Take a step. The arguments are passed on as they were written, with any `--`."""
+    """Run a step command for a script, passing its arguments through unchanged, including any `--`."""
     verb = str(context.info_name)
     raise typer.Exit(step_commands.main(verb, sys.argv[sys.argv.index(verb, 1) + 1 :]))

@@ -21,7 +21,7 @@ from recovery.cli.options import (
     DatabaseOrService,
     call_with_retry,
     duration,
-    explained,
+    explain_or_exit,
 )
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.conversion import result_as_text
@@ -34,14 +34,14 @@ from recovery.queue.waking import Alarm
 from recovery.storage.settings import WEEK_SECONDS
 
 NOTICE_SECONDS: Final = 3.0
-"""When to say what a task still waits for."""
+"""The delay after which `recovery wait` prints why the task is still waiting."""
 SHOWN_FILES_MAX: Final = 10
 Timeout = Annotated[
     float, typer.Option(metavar="TIME", parser=duration(), help="Stop waiting after this long, like 10m.")
 ]
 
 
-def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
+def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> int:
     """Wait for a task, and print its result. Return the exit code."""
     until = time.monotonic() + timeout
 
@@ -62,7 +62,7 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
     if as_json:
         print(json.dumps(asdict(task)), flush=True)
     elif task.state == DONE:
-        # In a pipe or a file, the result is data, and stays exactly as it is.
+        # Escape the result only on a terminal. In a pipe or a file it is data, and must not be changed.
         print(harmless(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
         for remark in agent_remarks(task):
             print(remark, file=sys.stderr, flush=True)
@@ -74,7 +74,7 @@ def answered(queue: Queue, task_id: str, timeout: float, *, as_json: bool) -> in
 
 
 def agent_remarks(task: Task) -> Iterator[str]:
-    """Yield what a person must know beside an agent's answer."""
+    """Yield the details to show with an agent's answer, such as its changed files, branch and denied tools."""
     result = task.result if isinstance(task.result, dict) else {}
     if isinstance(result.get("changes"), str) and "answer" in result:
         yield f"Changes: {one_line(result['changes'])}"
@@ -101,7 +101,7 @@ def _file_lines(paths: object) -> Iterator[str]:
 
 
 def result_text(task: Task) -> str:
-    """Return what is printed for a task that is done."""
+    """Format the result of a successful task as text."""
     return result_as_text(task.result)
 
 
@@ -130,7 +130,7 @@ def wait(
                 text = f"{count} waiting in {queue_name!r}"
                 print(json.dumps({"queue": queue_name, "waiting": count}) if as_json else text, flush=True)
                 return
-            code = answered(queue, explained(queue, task_id).task_id, timeout, as_json=as_json)
+            code = wait_and_print(queue, explain_or_exit(queue, task_id).task_id, timeout, as_json=as_json)
         except TimeoutError as error:
             print_error(error)
             code = 1
@@ -140,12 +140,12 @@ def wait(
 def wait_for_work(queue: Queue, name: str, timeout: float) -> int:
     """Wait until a queue has tasks that can be claimed, and return their number. Raises TimeoutError."""
     until = time.monotonic() + timeout
-    queue.has_open([name])  # Raises Unauthorized if nobody could see here that a task has come.
+    queue.has_open([name])  # Raises Unauthorized if the token may not see this queue's tasks.
     alarm = Alarm()
     with queue.runtime.watch_tasks([name], alarm.wake):
         for pause_seconds in pauses(timeout):
             queues = call_with_retry(lambda: queue.queues(with_ended=False), until)
-            waiting = [one.waiting for one in queues if one.queue == name]
+            waiting = [status.waiting for status in queues if status.queue == name]
             if any(waiting):
                 return waiting[0]
             alarm.sleep(pause_seconds)

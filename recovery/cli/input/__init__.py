@@ -1,1 +1,1 @@
-"""What the commands read: files, filters and limits."""
+"""Helpers that read and validate the input of commands, such as files, task filters and limits."""

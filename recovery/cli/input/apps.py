@@ -1,4 +1,4 @@
-"""The App of `recovery work --app`, and the database and the settings that it brings (clause 4.32)."""
+"""Imports the App named by `--app`, and determines which database and settings to use for it (clause 4.32)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from recovery import Queue, handlers
 from recovery.app import App, FunctionRoutes
 from recovery.app_database import SessionFactory, engine_of, url_of_engine
-from recovery.cli.options import database_options, note_local_file, open_with_retry, shown
+from recovery.cli.options import database_options, note_local_file, open_with_retry, redacted_url
 from recovery.errors import Misconfigured, RecoveryError, SchemaMismatch
 from recovery.model.cron import DAY_SECONDS
 from recovery.model.suggestions import suggested_url, suggesting
@@ -51,24 +51,27 @@ NEEDS_APP: Final = (
 )
 LIMIT_SETTINGS: Final = ("retention_seconds", "lease_seconds", "attempts_max", "max_hops", "chain_tasks_max")
 TABLE_SETTINGS: Final = {"table_prefix": "--table-prefix", "schema": f"--schema and {SCHEMA_VARIABLE}"}
-"""The settings that choose the tables in a database, and what overrides each."""
+"""Maps each setting that selects the tables within a database to the options that override it."""
 
 
 class Place(NamedTuple):
-    """A database or a service, and the arguments of `Queue.open` for it."""
+    """The URL of a database or service, together with the `Queue.open` arguments to use for it."""
 
     url: str
     settings: dict[str, Any]
     url_with_arguments: str | None = None
-    """If `url` is that of the App's engine: the same with the engine's `connect_args`."""
+    """The URL with the `connect_args` of the App's engine added. It is None if no engine of the App matches `url`."""
     needs_app: bool = False
-    """Whether the App's code supplies TLS settings or credentials, which no URL can hold."""
+    """Whether the App's code supplies TLS settings or credentials that cannot be expressed in a URL."""
 
 
 class ServedApp:
-    """Imports the App in each worker process. The first one tells the pool's other processes where its queue is.
+    """Imports the App in each worker process, and determines which database the worker uses.
 
-    `flags` is what the command would use by itself. Its URL counts only if a flag or a variable has named it.
+    The first process passes the database's location to the pool's other processes through shared memory.
+
+    `flags` holds the URL and settings that the command would use without an App. That URL takes precedence over the
+    App's only if `is_url_named` is true, which means that it came from --url or RECOVERY_URL.
     """
 
     def __init__(
@@ -95,22 +98,26 @@ class ServedApp:
         self._until_exit = ExitStack()
 
     def load(self, is_first: bool = False) -> App:
-        """Import the App once in this process, and find its place. Raises Misconfigured."""
+        """Import the App once per process, determine its database, and return the App. Raises Misconfigured.
+
+        With `is_first`, also publish the database's location to the pool's other processes.
+        """
         if self._app is not None:
             return self._app
-        if self._shell_url == self._flags.url:  # The import sees it as a sender's would. Then it is hidden again.
+        # Expose RECOVERY_URL during the import, as it would be in a sending process. It is hidden again below.
+        if self._shell_url == self._flags.url:
             os.environ["RECOVERY_URL"] = self._shell_url
         self._app = app = load_app(self._name)
         if self._place is not None:
             self._with_credentials(app, self._place)
             hide_urls(self._place.url)
             return app
-        # The import may have loaded these from a file, and the other processes need them too.
+        # The import may have loaded these variables from a file, and the other processes need them too.
         variables = {name: os.environ[name] for name in (*SECRET_VARIABLES, SCHEMA_VARIABLE) if name in os.environ}
         place = self.find_place(app)
         if place.url_with_arguments is None and read_url(place.url).get_backend_name() == "postgresql":
             app.on_start(partial(self._check_late_engines, app, place.url))
-        self._move_to(place)
+        self._set_default_place(place)
         if is_first and (data := pickle.dumps((place, variables))) != self._note.read():
             self._note.write(data)
             self._must_compare = True
@@ -120,22 +127,22 @@ class ServedApp:
         return app
 
     def find_place(self, app: App) -> Place:
-        """Return where the worker of an imported App has its queue. Raises Misconfigured."""
+        """Return the database URL and settings that a worker should use for `app`. Raises Misconfigured."""
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
         self.sending_url = self._url_of_senders(app)
         return self._with_credentials(app, self._place_of(app))
 
     def needs_app(self) -> bool:
-        """Whether only a process that has imported the App can connect."""
+        """Return whether a process must import the App before it can connect to the database."""
         return self._wait_for_place().needs_app
 
     def _wait_for_place(self) -> Place:
-        """A process that has not imported the App waits until the first one has."""
+        """Return the database's location, waiting if necessary for the first worker process to publish it."""
         while self._place is None:
             if data := self._note.read():
                 place, variables = pickle.loads(data)
                 os.environ.update(variables)
-                self._move_to(place)
+                self._set_default_place(place)
             else:
                 time.sleep(WAIT_SECONDS)
         return self._place
@@ -153,20 +160,22 @@ class ServedApp:
         return queue
 
     def _differences(self, app: App, queue: Queue, served_url: str) -> Iterator[str]:
-        """Yield a sentence for each way in which the worker's tables are not those of its App."""
-        if queue.runtime.is_service:  # Nothing tells which database is behind a service.
+        """Yield a warning for each mismatch between the worker's database or tables and those configured in the App."""
+        if queue.runtime.is_service:  # A client cannot find out which database a service uses.
             return
         for url in self._session_urls:
-            if url != served_url and _is_elsewhere(url, queue, if_unknown=False):  # The first task checks them again.
+            if url != served_url and _is_different_database(
+                url, queue, if_unknown=False
+            ):  # The first task checks them again.
                 yield (
-                    f"The App's sessions are on another database ({shown(url)}) than this worker "
-                    f"({shown(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
+                    f"The App's sessions are on another database ({redacted_url(url)}) than this worker "
+                    f"({redacted_url(served_url)}), so it cannot run functions with session=True. {SAME_URL_REMEDY}"
                 )
         url = self.sending_url or served_url
         is_comparable = url not in (served_url, *self._session_urls) and not is_service(url)
-        if is_comparable and _is_elsewhere(url, queue, if_unknown=True):
+        if is_comparable and _is_different_database(url, queue, if_unknown=True):
             yield (
-                f"The App sends its tasks to {shown(url)}, but this worker serves {shown(served_url)}. "
+                f"The App sends its tasks to {redacted_url(url)}, but this worker serves {redacted_url(served_url)}. "
                 f"{SAME_URL_REMEDY}"
             )
         for name, flags in TABLE_SETTINGS.items():
@@ -179,7 +188,7 @@ class ServedApp:
                 )
 
     def _url_of_senders(self, app: App) -> str | None:
-        """Return where the App would send outside a worker, or None if it could not send there."""
+        """Return the URL that the App sends tasks to when it runs outside a worker, or None if it cannot send."""
         if app.database.url is not None:
             return _text(app.database.url)
         if not app.database.settings.get("principal"):
@@ -187,12 +196,16 @@ class ServedApp:
         if app.session is not None:
             return _url_of_sessions(app, app.session)
         file = data_folder() / "recovery.db"
-        # Like `load_dotenv`, prefer the shell's variable, if a flag has kept it from the import.
+        # If --url hid the shell's RECOVERY_URL from the import, still prefer that value, as `load_dotenv` would.
         hidden_url = "" if self._shell_url == self._flags.url else self._shell_url
         return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
-        """If one of the App's engines has this URL, connect as it does. Raises Misconfigured for a weaker URL."""
+        """Return `place`, set up to use the credentials and TLS settings of the App's engine for that database.
+
+        If no engine matches, return `place` unchanged. Raises Misconfigured if the URL's TLS settings are weaker than
+        an engine's.
+        """
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
             is_same = is_url_of(engine, place.url)
@@ -207,7 +220,11 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """The worker has connected before `on_start`, which may have bound the sessions."""
+        """Check the worker's URL against any engines that the App's `on_start` callbacks bound to its sessions.
+
+        The worker connects before those callbacks run, so it cannot use those engines' TLS settings or credentials.
+        Raise if the URL's TLS settings are weaker, and warn if an engine needs its own code to connect.
+        """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
             with suppress(Exception):  # See `_url_of_sessions`.
@@ -225,9 +242,11 @@ class ServedApp:
         return engines
 
     def _factories(self, app: App) -> list[SessionFactory]:
-        """Return the factories of the functions with `session=True` that this worker serves."""
+        """Return the session factories of the task functions that this worker runs and that use a session."""
         served = (route for name, route in app.routes.items() if not self._queues or name in self._queues)
-        functions = (one for route in served if isinstance(route, FunctionRoutes) for one in route.routes.values())
+        functions = (
+            function for route in served if isinstance(route, FunctionRoutes) for function in route.routes.values()
+        )
         factories = (app.session if route.session is True else route.session for route in functions)
         return list(dict.fromkeys(factory for factory in factories if callable(factory)))
 
@@ -238,41 +257,47 @@ class ServedApp:
             url = _text(app.database.url)
         if url is None and settings.get("principal") and app.session is not None:
             url = self.sending_url or _text(url_of_engine(_engine_in_contexts(app, app.session)[0]))
-        # The user's code may have set RECOVERY_URL since `hide_urls`, as with `load_dotenv()`.
+        # The user's code may have set RECOVERY_URL after `hide_urls` ran, for example with `load_dotenv()`.
         url = url or next(iter(self._session_urls), None) or url_in_environment() or self._flags.url
         if SCHEMA_VARIABLE in os.environ:
             settings.pop("schema", None)
         flags = {name: value for name, value in self._flags.settings.items() if value not in (None, "")}
         return Place(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
 
-    def _move_to(self, place: Place) -> None:
-        """Let suggested commands and `Queue.open()` name this place, as they would if flags had."""
+    def _set_default_place(self, place: Place) -> None:
+        """Make `place` this process's default database, both for `Queue.open()` and for suggested commands."""
         self._place = place
         if place.settings.get("schema"):
             os.environ[SCHEMA_VARIABLE] = place.settings["schema"]
         options = database_options(place.url, place.settings["table_prefix"])
-        if place.url == self._flags.url:  # `hide_urls` has made it the default, which a shell does not know.
+        if place.url == self._flags.url:  # `hide_urls` made this URL the default, but only within this process.
             options["url"] = suggested_url()
         self._until_exit.enter_context(suggesting(options))
         hide_urls(place.url)
 
 
 def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
-    """Import an App, and return the database that `recovery work` would serve for it. Raises Misconfigured."""
+    """Import an App, and return the database that `recovery work` would use for it. Raises Misconfigured."""
     with redirect_stdout(sys.stderr):
         app = load_app(name)
         served = ServedApp(name, None, flags, is_url_named=is_url_named, on_start=print)
         place = served.find_place(app)
-    if schema := os.environ.get(SCHEMA_VARIABLE, "").strip():  # The import may have set it, and in another process.
+    if schema := os.environ.get(SCHEMA_VARIABLE, "").strip():  # The import may set it, possibly in a subprocess.
         place = place._replace(settings=place.settings | {"schema": schema})
     own_url = served.sending_url or place.url
     if not (is_service(own_url) or is_service(place.url)) and database_of(own_url) != database_of(place.url):
-        warn_once(f"The App sends its tasks to {shown(own_url)}, but this command uses {shown(place.url)}.")
+        warn_once(
+            f"The App sends its tasks to {redacted_url(own_url)}, but this command uses {redacted_url(place.url)}."
+        )
     return place
 
 
-def place_found_by_child(name: str, flags: Place, *, is_url_named: bool) -> Place:
-    """The same for a command that forks. Its processes must not inherit the App, or they could not reload it."""
+def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -> Place:
+    """Import an App in a subprocess, and return the database that `recovery work` would use for it.
+
+    Commands that fork use this instead of `place_of_app`. If their child processes inherited the imported App, they
+    could not reload it. Raises Misconfigured.
+    """
     answer = Note(PLACE_BYTES)
 
     def find(_: Note) -> int:
@@ -294,7 +319,7 @@ def place_found_by_child(name: str, flags: Place, *, is_url_named: bool) -> Plac
 
 
 def settings_for_options(place: Place) -> dict[str, Any]:
-    """Return the App's settings that commands have options for, by the names of those options."""
+    """Return the App's settings that have a matching command-line option, keyed by the option's parameter name."""
     limits = {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
     settings = Settings(**limits)
     options = {name: getattr(settings, name) for name in limits}
@@ -317,7 +342,10 @@ def load_app(name: str) -> App:
 
 
 def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
-    """Return None if that cannot be told yet, as when `on_start` binds them. Then the first task checks them."""
+    """Return the database URL of a session factory, or None if it cannot be determined yet.
+
+    For example, the factory may not be bound until `on_start` runs. Its database is then checked by the first task.
+    """
     try:
         return _text(url_of_engine(_engine_in_contexts(app, factory)[0]))
     except Exception:  # noqa: BLE001 - the factory and the contexts may raise anything
@@ -325,23 +353,31 @@ def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Enter as few contexts of `around` as the sessions need to have an engine. Raises Misconfigured."""
+    """Return a session factory's engine, and a copy of the `contextvars` context in which the engine was found.
+
+    A factory may have an engine only inside the App's `around` context managers, so these are entered one at a time
+    until it has one. Raises Misconfigured if it never does.
+    """
     with ExitStack() as stack:
         for around in app.contexts:
             with suppress(Misconfigured):
                 return engine_of(factory), copy_context()
-            with suppress(Exception):  # It may need a running attempt.
+            with suppress(Exception):  # The context manager may work only during an attempt.
                 if isinstance(manager := around(), AbstractContextManager):
                     stack.enter_context(manager)
         return engine_of(factory), copy_context()
 
 
-def _is_elsewhere(url: str, queue: Queue, *, if_unknown: bool) -> bool:
-    """Two URLs can lead to one database. Return `if_unknown` if this one cannot be reached."""
+def _is_different_database(url: str, queue: Queue, *, if_unknown: bool) -> bool:
+    """Return whether `url` points to a different database than the one that `queue` uses.
+
+    This connects to `url`, because two different URLs can point to the same database. If it is unreachable, return
+    `if_unknown`.
+    """
     try:
         with Queue.open(url, lazy=True) as other, other.engine.begin() as connection:
             return not is_same_database(connection, database_runtime(queue).transactions)
-    except (SchemaMismatch, Misconfigured):  # A file that does not exist, or a database in memory.
+    except (SchemaMismatch, Misconfigured):  # The URL names a missing file or an in-memory database.
         return True
     except (RecoveryError, sa.exc.SQLAlchemyError):
         return if_unknown

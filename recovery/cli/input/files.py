@@ -1,4 +1,4 @@
-"""Text from files and pipes, in the encodings that people save, and never more of it than a limit."""
+"""Reads text from files and pipes, with encoding detection and size limits."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ STANDARD_INPUT: Final = "-"
 CHUNK_BYTES: Final = 1_048_576
 SECRET_BYTES_MAX: Final = 4_096
 BULK_BYTES: Final = 4_096
-"""A program that writes this much at once probably has more: it is worth a short wait."""
+"""The read size that suggests more input is coming. After such a read, we wait `BULK_SECONDS` for more."""
 BULK_SECONDS: Final = 0.005
 PIPE_SECONDS: Final = 0.2
-"""How long to wait for the first byte of a pipe that we do not read."""
+"""The time that `has_unread_input` waits for data to appear on standard input."""
 BYTE_ORDER_MARKS: Final = {
-    codecs.BOM_UTF32_LE: "utf-32-le",  # It begins like that of UTF-16.
+    codecs.BOM_UTF32_LE: "utf-32-le",  # This must come first, because it starts with the UTF-16 mark.
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
@@ -47,7 +47,10 @@ def open_input(name: str) -> AbstractContextManager[BufferedReader]:
 
 
 def text_chunks(stream: BufferedReader) -> Iterator[str]:
-    """Yield text as it arrives. At bytes that are not text, yield what is before them, then raise InvalidEnvelope."""
+    """Decode a byte stream, and yield its text as it arrives. The encoding is detected from the first bytes.
+
+    If some bytes cannot be decoded, yield the text before them and then raise InvalidEnvelope.
+    """
     data = b""
     has_ended = False
     while len(data) < len(codecs.BOM_UTF32) and not has_ended:
@@ -69,8 +72,8 @@ def text_chunks(stream: BufferedReader) -> Iterator[str]:
 
 
 def _read_available(stream: BufferedReader) -> bytes:
-    """Wait for some bytes, and return all that are there. The result is empty only at the end of the input."""
-    _is_readable(stream, None)  # From a pipe that does not block, "nothing yet" would look like the end.
+    """Block until the stream has data, and return the available bytes. An empty result means end of input."""
+    _is_readable(stream, None)  # On a non-blocking pipe, an empty read would be mistaken for end of input.
     data = more = stream.read1(CHUNK_BYTES)
     while len(more) >= BULK_BYTES and len(data) < CHUNK_BYTES and _is_readable(stream, BULK_SECONDS):
         more = stream.read1(CHUNK_BYTES)
@@ -79,7 +82,7 @@ def _read_available(stream: BufferedReader) -> bytes:
 
 
 def _is_readable(stream: BufferedReader, timeout_seconds: float | None) -> bool:
-    with suppress(OSError, ValueError):  # A stream in memory has no descriptor.
+    with suppress(OSError, ValueError):  # An in-memory stream has no file descriptor.
         return bool(select.select([stream], [], [], timeout_seconds)[0])
     return False
 
@@ -106,7 +109,11 @@ def read_text(name: str, bytes_max: int) -> str:
 
 
 def read_secret(name: str) -> str:
-    """Return the text of --secret-file. The error repeats only what is clearly a path: it may be the secret."""
+    """Read the secret from the file given with --secret-file.
+
+    An error message includes the file name only if it clearly looks like a path, because the user may have passed the
+    secret itself by mistake.
+    """
     try:
         return read_text(name, SECRET_BYTES_MAX).strip()
     except (InvalidEnvelope, Misconfigured) as error:
@@ -116,7 +123,7 @@ def read_secret(name: str) -> str:
 
 
 def position(stream: BufferedReader) -> tuple[int, int | None]:
-    """Return how many bytes of a file were read, and its size. The size of a pipe is None."""
+    """Return the stream's read offset and total size in bytes, or `(0, None)` if it is not a regular file."""
     with suppress(OSError):
         status = os.fstat(stream.fileno())
         if stat.S_ISREG(status.st_mode):
@@ -125,7 +132,10 @@ def position(stream: BufferedReader) -> tuple[int, int | None]:
 
 
 def has_unread_input() -> bool:
-    """Whether a pipe or a file has data on standard input. None of it is consumed: shell loops rely on that."""
+    """Return whether standard input is a pipe or file that has unread data.
+
+    No data is consumed, because an enclosing shell loop may be reading from the same input.
+    """
     count = array.array("i", [0])
     with open_input(STANDARD_INPUT) as stream, suppress(OSError):
         if not stream.isatty() and _is_readable(stream, PIPE_SECONDS):

@@ -1,4 +1,4 @@
-"""The options with which `list`, `retry` and `cancel` choose tasks."""
+"""The filter options that select tasks in `list`, `retry`, `resolve` and `cancel`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from recovery.model.filters import CRITERIA, TaskFilter
 from recovery.model.states import TASK_BAD_ENDS
 
 Filter = Annotated[TaskFilter, typer.Option(parser=str)]
-"""The parameter `wanted` of a command. `SchemaCommand` puts an option for each criterion in its place."""
+"""The type of a command's `wanted` parameter. `SchemaCommand` replaces it with one option per filter criterion."""
 
 
 def criterion_help(name: str) -> str:
-    """Return the help of a criterion's option."""
+    """Return the help text for the option of the filter criterion `name`."""
     spec = CRITERIA[name]
     examples = "30m, 2h, 1d, 2026-01-31" if spec.rule is TIME else ", ".join(spec.rule.schema.get("enum", ()))
     text = f"{spec.description.removesuffix('.')}: {examples}." if examples else spec.description
@@ -28,15 +28,19 @@ def criterion_help(name: str) -> str:
 
 
 def filter_from_options(context: Any, texts: Mapping[str, str | None]) -> TaskFilter:
-    """Return the filter that the options of a command describe. Raises BadParameter."""
+    """Build a `TaskFilter` from the values of a command's filter options. Raises BadParameter."""
     try:
-        return _dated_by_failure(TaskFilter.from_texts(texts))
+        return _filter_failures_by_end_time(TaskFilter.from_texts(texts))
     except InvalidEnvelope as error:
         raise typer.BadParameter(str(error), context, param_hint=CRITERIA[error.field].usage.split()[0]) from error
 
 
-def _dated_by_failure(wanted: TaskFilter) -> TaskFilter:
-    """`--state failed --since 1h` means what has failed in the last hour, whenever it was received."""
+def _filter_failures_by_end_time(wanted: TaskFilter) -> TaskFilter:
+    """Make `since` and `until` apply to the end time if the filter selects a failure state.
+
+    For example, `--state failed --since 1h` selects tasks that failed in the last hour, regardless of when they were
+    received.
+    """
     if wanted.state not in TASK_BAD_ENDS or (wanted.ended_since, wanted.ended_until) != (None, None):
         return wanted
     return replace(wanted, since=None, until=None, ended_since=wanted.since, ended_until=wanted.until)

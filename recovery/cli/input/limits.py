@@ -1,4 +1,4 @@
-"""The options of `work`, `serve` and others that set the limits of a queue."""
+"""Options that set a queue's limits and retention, shared by `work`, `serve` and other commands."""
 
 from __future__ import annotations
 
@@ -43,13 +43,17 @@ Retention = Annotated[
 ]
 
 
-def chosen(**settings: Any) -> dict[str, Any]:
-    """Return the settings that the user has named. A client of the service refuses these: they are set there."""
+def without_none(**settings: Any) -> dict[str, Any]:
+    """Return the keyword arguments that are not None, which are the options that the user specified.
+
+    Unspecified settings must be omitted, because a client of the HTTP service rejects settings that belong to the
+    service.
+    """
     return {name: value for name, value in settings.items() if value is not None}
 
 
 def check_settings(settings: Mapping[str, Any], mistakes: Mistakes) -> None:
-    """Check each setting by itself. Its option has the same name."""
-    for name, value in {"schema": None, **settings}.items():  # A wrong RECOVERY_SCHEMA would fail each of them.
+    """Validate each setting separately, and add any error to `mistakes` under the option of the same name."""
+    for name, value in {"schema": None, **settings}.items():  # An invalid RECOVERY_SCHEMA would fail every check.
         with mistakes.about(name):
             Settings(**{name: value})

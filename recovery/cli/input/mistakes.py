@@ -1,4 +1,4 @@
-"""Errors that know which option they are about."""
+"""Errors that identify the invalid option, and helpers for collecting them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from recovery.errors import InvalidEnvelope, Misconfigured, RecoveryError
 
 
 class OptionError(Misconfigured):
-    """An option cannot be used. `field` is its name in the class of the options, or empty if no single one is wrong."""
+    """An option has an unusable value.
+
+    `field` is the option's field name in its `Options` class. It is empty if the error is not about a single option.
+    """
 
     def __init__(self, field: str, sentence: str) -> None:
         super().__init__(sentence)
@@ -17,14 +20,15 @@ class OptionError(Misconfigured):
 
 
 class UsageError(OptionError):
-    """Options are missing, or do not go together. A command prints its usage with this."""
+    """Required options are missing, or options conflict. The command prints its usage along with this error."""
 
 
 @contextmanager
-def blaming(field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-    """Raise the errors of a block as those of an option.
+def as_option_error(field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
+    """Convert a RecoveryError or OSError raised in the `with` block into an OptionError for the option `field`.
 
-    `by_argument` has the options behind the library's arguments, for errors that name one in their own `field`.
+    `by_argument` maps library argument names to option names. If an error refers to one of those arguments, it is
+    attributed to the corresponding option instead.
     """
     try:
         yield
@@ -39,13 +43,16 @@ def blaming(field: str, by_argument: Mapping[str, str] | None = None) -> Iterato
 
 
 class Mistakes(list[OptionError]):
-    """The errors of several checks. If two checks find the same thing, the first one names its option."""
+    """A list that collects option errors from several checks. The `about` method skips duplicate messages."""
 
     @contextmanager
     def about(self, field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-        """Collect what `blaming` would raise."""
+        """Catch an error raised in the `with` block, and add it to this list as an OptionError for `field`.
+
+        See `as_option_error` for `by_argument`.
+        """
         try:
-            with blaming(field, by_argument):
+            with as_option_error(field, by_argument):
                 yield
         except OptionError as error:
             if str(error) not in map(str, self):

@@ -1,6 +1,6 @@
-"""Reads messages as people save them: JSON Lines, indented objects, or lists of objects.
+"""Parses files of messages, written as JSON Lines, indented JSON objects or JSON lists of objects.
 
-An error names the line and the field. It never repeats a value, which may be secret.
+Errors identify the line and the field. They never include a value, because it may be secret.
 """
 
 from __future__ import annotations
@@ -24,9 +24,12 @@ from recovery.model.options import replacing_alternatives
 from recovery.model.validation import JSON_BYTES_MAX
 
 CHARACTERS_MAX: Final = 8 * JSON_BYTES_MAX
-"""Of one message as it is written. Escapes make a payload up to six times as long."""
+"""The maximum length of one message's JSON text. Escape sequences can make a payload up to six times as long."""
 TOKEN_CHARACTERS_MAX: Final = 12
-"""An error this close to the end of what has arrived may be half a word or half an escape."""
+"""The maximum length of an incomplete JSON token or escape sequence.
+
+A syntax error this close to the end of the buffer may only mean that the rest has not arrived yet.
+"""
 FIELDS: Final = frozenset(field.name for field in fields(Envelope)) | {"to"}
 SUFFIXES: Final = (".jsonl", ".ndjson")
 EXAMPLE: Final = '{"message_id": "m-1", "payload": {"n": 1}}'
@@ -36,7 +39,10 @@ DECODER: Final = json.JSONDecoder()
 
 
 class Entry(NamedTuple):
-    """A message, and where it begins. `item` is its number in a list, or 0."""
+    """A parsed message and its position in the input.
+
+    `line` is the line on which it starts. `item` is its 1-based position in a JSON list, or 0 if it is not in a list.
+    """
 
     envelope: Envelope
     line: int
@@ -45,7 +51,7 @@ class Entry(NamedTuple):
 
 
 class MessageReader:
-    """Turns text into messages. After an error, `line` and `item` say where it is."""
+    """An incremental parser that turns text into messages. After an error, `line` and `item` give its position."""
 
     def __init__(self, defaults: dict[str, Any]) -> None:
         self.line = 1
@@ -55,7 +61,10 @@ class MessageReader:
         self._at = 0
 
     def batches(self, chunks: Iterable[str]) -> Iterator[list[Entry]]:
-        """Yield the messages that are complete after each chunk. Raises InvalidEnvelope after the last good one."""
+        """Parse chunks of text, and after each chunk yield a list of the newly completed messages.
+
+        On invalid input, first yield the valid messages before it, and then raise InvalidEnvelope.
+        """
         ends_with_return = False
         for chunk in filter(None, chunks):
             text = chunk.removeprefix("\n") if ends_with_return else chunk
@@ -87,7 +96,7 @@ class MessageReader:
         yield entries
 
     def _find_message(self) -> bool:
-        """Go to the start of the next message. Return False if none has arrived."""
+        """Advance to the start of the next message. Return False if the buffer has no further message."""
         while space := BETWEEN_MESSAGES.match(self._text, self._at):
             self._advance(space.end())
             character = self._text[self._at : self._at + 1]
@@ -107,7 +116,7 @@ class MessageReader:
         return self._at < len(self._text)
 
     def _decode(self, *, has_ended: bool) -> tuple[dict[str, Any], int] | None:
-        """Return the next object and its end, or None if more of it has to arrive."""
+        """Parse the next JSON object, and return it with its end offset. Return None if more input is needed."""
         try:
             message, end = DECODER.raw_decode(self._text, self._at)
         except json.JSONDecodeError as error:
@@ -118,7 +127,7 @@ class MessageReader:
             raise self._syntax_error(error) from None
         except (RecursionError, ValueError) as error:
             raise passed_limit(error, "payload") from None
-        # After a brace too many, the first half of a message looks like a whole one.
+        # Check the following text, because an extra closing brace makes half a message look complete.
         following = match[1] if (match := REST_OF_LINE.match(self._text, end)) else ""
         if following not in ("", "\n", "{", "\ufeff", "]" if self.item else "["):
             raise InvalidEnvelope("It is not valid JSON: something that is not a message follows its closing brace.")
@@ -141,7 +150,10 @@ class MessageReader:
 
 
 def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
-    """Return the envelope for a JSON object. The queue checks the values. Raises InvalidEnvelope."""
+    """Convert a JSON object into an `Envelope`, using `defaults` for missing fields. Raises InvalidEnvelope.
+
+    The field values are validated later, by the queue.
+    """
     if not message.keys() <= FIELDS:
         name = next(name for name in message if name not in FIELDS)[:40]
         similar = get_close_matches(name.lower(), FIELDS, 1, cutoff=0.75)
@@ -159,7 +171,7 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
         if isinstance(values.get(name), str):
             values[name] = iso_time(values[name], name)
     for name, value in message.items():
-        if type(value) is float and value.is_integer() and name in values:  # A table's export writes 3 as 3.0.
+        if type(value) is float and value.is_integer() and name in values:  # Spreadsheets may export 3 as 3.0.
             values[name] = int(value)
     if "message_id" not in values:
         values["message_id"] = generated_id()
@@ -167,7 +179,7 @@ def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
 
 
 def iso_time(text: str, field: str) -> datetime:
-    """Return a time in ISO 8601 with an offset. Raises InvalidEnvelope."""
+    """Parse an ISO 8601 timestamp, which must include a UTC offset. Raises InvalidEnvelope."""
     example = '"2030-01-05T08:00:00+01:00"'
     try:
         time = datetime.fromisoformat(text.strip().upper())
@@ -180,7 +192,10 @@ def iso_time(text: str, field: str) -> datetime:
 
 
 def is_message_file(name: str) -> bool:
-    """Whether an argument names a file of messages, even one with mistakes, and so is not meant as a text."""
+    """Return whether an argument of `recovery send` names a file of messages, rather than being text to send.
+
+    A file counts even if its messages are malformed.
+    """
     try:
         mode = os.stat(name).st_mode  # noqa: PTH116 - a Path would drop a slash at the end
     except (OSError, ValueError):
@@ -193,5 +208,5 @@ def is_message_file(name: str) -> bool:
     if re.search(r"""["'](payload|message_id)["']\s*:""", head, re.IGNORECASE):
         return has_suffix or name.lower().endswith(".json") or head.startswith(("{", "["))
     with suppress(ValueError, RecursionError):
-        return bool(DECODER.raw_decode(head)[0] == [])  # Any other JSON is somebody's data.
+        return bool(DECODER.raw_decode(head)[0] == [])  # An empty list counts, but any other JSON is user data.
     return has_suffix or not head

@@ -1,4 +1,4 @@
-"""Where `recovery deliver` takes whose replies."""
+"""Parses and validates the receivers to which `recovery deliver` delivers replies."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 from recovery import Receiver
 from recovery.cli.input.files import read_secret
-from recovery.cli.input.mistakes import UsageError, blaming
+from recovery.cli.input.mistakes import UsageError, as_option_error
 from recovery.cli.options import open_with_retry
 from recovery.model.access.signing import checked_secret
 from recovery.model.validation import checked_text
@@ -19,14 +19,14 @@ from recovery.storage.settings import WEBHOOK_SECRET, is_service, webhook_secret
 
 @dataclass
 class Target:
-    """A database or a webhook for the replies to `name`, or for all replies if that is empty."""
+    """A database or webhook that receives the replies to the recipient `name`, or all replies if `name` is empty."""
 
     name: str
     url: str = field(repr=False)
     webhook: WebhookReceiver | None = None
 
-    def opened(self, table_prefix: str, schema: str | None, apply: Any) -> AbstractContextManager[Any]:
-        """Return the receiver. For a database, wait until it can be reached."""
+    def open_receiver(self, table_prefix: str, schema: str | None, apply: Any) -> AbstractContextManager[Any]:
+        """Return a context manager for this target's receiver. For a database, retry until it is reachable."""
         if self.webhook is not None:
             return nullcontext(self.webhook)
         return open_with_retry(Receiver, self.url, table_prefix, schema=schema, apply=apply)
@@ -35,8 +35,12 @@ class Target:
 def checked_targets(
     to: Sequence[str], recipient: str | None, secret_files: Sequence[str], apply: str | None
 ) -> list[Target]:
-    """Return what the options say. Nothing is opened but the files of the secrets."""
-    if not all(text.strip() for text in to):  # It would open the queue's own database, and count as delivered.
+    """Validate the options of `recovery deliver`, and return a `Target` for each --to value.
+
+    This reads the secret files, but does not connect to any target.
+    """
+    # An empty URL would open the queue's own database, and the replies would count as delivered.
+    if not all(text.strip() for text in to):
         raise UsageError("to", "--to is empty. Give the URL of the receiver's database, or of a webhook.")
     targets = [_target(text, recipient) for text in to]
     webhooks = [target for target in targets if is_service(target.url)]
@@ -53,7 +57,7 @@ def checked_targets(
             raise UsageError(
                 "secret_file", f"The webhook for {name!r} needs a secret: use --secret-file or {WEBHOOK_SECRET}."
             )
-        with blaming("secret_file"):
+        with as_option_error("secret_file"):
             for part in secret.split() or [""]:
                 checked_secret(part, is_standard=True)
         target.webhook = WebhookReceiver(target.url, secret)
@@ -66,7 +70,7 @@ def _target(text: str, recipient: str | None) -> Target:
 
 
 def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
-    """Return the secrets by recipient. That of the empty name is for all others."""
+    """Read the secret files, and return the secrets by recipient name. The key "" holds the default secret."""
     secrets = {}
     for text in files:
         name, _, file = text.partition("=")
@@ -77,6 +81,6 @@ def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
             raise UsageError(
                 "secret_file", "Give each webhook one secret: --secret-file NAME=FILE, with the NAME of --to."
             )
-        with blaming("secret_file"):
+        with as_option_error("secret_file"):
             secrets[name] = read_secret(file)
     return secrets

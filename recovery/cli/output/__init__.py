@@ -1,1 +1,1 @@
-"""What the commands print."""
+"""Helpers that format and print the output of commands."""

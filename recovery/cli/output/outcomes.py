@@ -1,4 +1,4 @@
-"""What the processes of `recovery work` print."""
+"""Prints attempt outcomes, notices and warnings for the worker processes of `recovery work`."""
 
 from __future__ import annotations
 
@@ -29,21 +29,24 @@ JSON_FIELDS: Final = ("task_id", "state", "fence", "attempt", "error")
 
 
 class WorkReporter:
-    """Prints a line for each attempt. It reserves standard output for that: all else goes to standard error."""
+    """Prints one line to standard output for each attempt that ends.
+
+    Creating a reporter redirects all other output of the process to standard error.
+    """
 
     def __init__(self, config: PoolConfig, *, as_json: bool) -> None:
         self._output = reserve_output().fileno()
         self._named_queues = config.queues or ()
         self._describe = outcome_json if as_json else outcome_text
-        self._is_silent = config.logs_json and not as_json  # The log has the same.
-        self._has_times = not (config.drain or config.once or as_json)  # Who waits for the end needs no times.
+        self._is_silent = config.logs_json and not as_json  # The JSON log already contains the outcomes.
+        self._has_times = not (config.drain or config.once or as_json)  # Only long-running workers need times.
 
     def attempts_ended(self, outcomes: Sequence[Outcome]) -> None:
         if self._is_silent:
             return
         at = time.strftime("%H:%M:%S  ") if self._has_times else ""
         lines = (f"{at}{self._describe(outcome)}\n".encode(errors="backslashreplace") for outcome in outcomes)
-        with suppress(OSError):  # A closed terminal or a full disk must not cost running tasks their attempts.
+        with suppress(OSError):  # A closed terminal or a full disk must not make running attempts fail.
             write_lines(self._output, lines)
 
     def drain_began(self, queue: Queue, names: Sequence[str]) -> None:
@@ -58,7 +61,7 @@ class WorkReporter:
 
 
 def print_notice(sentence: str) -> None:
-    """Tell the user what the worker does: on standard error, or as a record if the log is JSON."""
+    """Print a worker status message to standard error, or log it if JSON logging is enabled."""
     if is_logging_json():
         logger.info("%s", sentence)
     else:
@@ -66,7 +69,10 @@ def print_notice(sentence: str) -> None:
 
 
 def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
-    """Name the queues that have no tasks at all, since --drain would end as if their work were done."""
+    """Warn about each of the named queues that has no tasks at all.
+
+    The name may be misspelled, and --drain would then exit as if the queue had been processed.
+    """
     with suppress(RecoveryError):
         for name in names:
             if not (queue.has_open([name]) or queue.tasks(queue=name, limit=1)):
@@ -74,7 +80,7 @@ def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
 
 
 def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
-    """Say what --drain will wait for, beyond the tasks that are claimable now."""
+    """Print a notice if --drain will have to wait for a paused queue, or for delayed or suspended tasks."""
     with suppress(*NO_ANSWER):
         for status in queue.queues(with_ended=False):
             if status.queue in names and status.paused and status.waiting + status.later:
@@ -86,12 +92,12 @@ def warn_of_long_drain(queue: Queue, names: Sequence[str]) -> None:
 
 
 def outcome_json(outcome: Outcome) -> str:
-    """What is printed for one task with --json."""
+    """Format the outcome of an attempt as one line of JSON, for --json."""
     return json.dumps({name: getattr(outcome, name) for name in JSON_FIELDS})
 
 
 def outcome_text(outcome: Outcome) -> str:
-    """What is printed for one task. If it has failed, also how to find out more."""
+    """Format the outcome of an attempt as text. For a failed task, add the `recovery show` command for it."""
     name = logged_name(outcome)
     state = "waits" if outcome.kind is Kind.SUSPENDED else outcome.state
     text = f"{state:<7}  {name}" if outcome.function is None else f"{state:<7}  {outcome.function}() {name}"

@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from rich.progress import Progress
 
 QUIET_SECONDS: Final = 0.3
-"""Work that ends sooner shows no bar."""
+"""The delay before the progress bar appears, so that quick commands do not show one."""
 
 
 class ProgressBar:
-    """A bar on standard error, if that is a terminal. It disappears at the end of its `with` block."""
+    """A progress bar on standard error. It appears only on a terminal, and is removed when its `with` block ends."""
 
     def __init__(self) -> None:
         self._show_at = time.monotonic() + QUIET_SECONDS
@@ -28,7 +28,7 @@ class ProgressBar:
         self._hide()
 
     def update(self, text: str, done: float = 0, total: float | None = None) -> None:
-        """Show how far the work is. Without a total, the bar only shows that it goes on."""
+        """Update the bar's text and progress. If `total` is None, the bar is indeterminate."""
         if not sys.stderr.isatty() or time.monotonic() < self._show_at:
             return
         self._bar = self._bar or _new_bar()
@@ -36,7 +36,7 @@ class ProgressBar:
         self._bar.start()
 
     def print(self, lines: Sequence[str], file: TextIO) -> None:
-        """Print lines where the bar is. The next `update` shows it below them."""
+        """Print lines to `file`, hiding the bar first if `file` is a terminal. The next `update` redraws the bar."""
         if lines:
             if file.isatty():
                 self._hide()

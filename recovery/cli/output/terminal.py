@@ -1,4 +1,7 @@
-"""How text gets to a terminal: harmless, whoever wrote it, and measured in cells, of which a character takes 0 to 2."""
+"""Formats text for a terminal: escapes control characters, wraps and truncates lines, and aligns tables.
+
+Widths are measured in terminal cells. A character occupies 0, 1 or 2 cells.
+"""
 
 from __future__ import annotations
 
@@ -15,35 +18,39 @@ from rich.cells import cell_len, chop_cells, set_cell_size
 from recovery.model.encoding.display import harmless, printable
 
 COLUMN_CELLS_MIN: Final = 19
-"""A column is not cut below this, so that ids and times stay whole."""
+"""The minimum width to which a table column is truncated, so that ids and timestamps stay complete."""
 LABEL_CELLS: Final = 12
-"""Where the text begins in the labelled lines of `show` and `schedule list`."""
+"""The width of the label column, including its indentation, in the output of `show` and `schedule list`."""
 UNBROKEN: Final = re.compile(
     r"(?<=:) (?:recovery [a-z]+\b|pip install |git config |echo ).*| *`recovery [^`]*`[^ ]*| *[^ ]+"
 )
-"""A word, or a suggested command: with a line break in it, it could not be pasted."""
+"""Matches text that wrapping must not split: a word, or a suggested command that the user may copy and paste."""
 
 
 def clock_time(seconds: float) -> str:
-    """Return a time of this computer's time zone."""
+    """Format a Unix timestamp as a date and time in the local time zone."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def width() -> int:
-    """How wide a line may be. Without a terminal, nothing is cut."""
+    """Return the terminal width in cells, or `sys.maxsize` if there is no terminal and COLUMNS is unset."""
     return shutil.get_terminal_size((sys.maxsize, 24)).columns
 
 
 def cut(text: str, cells_max: int | None = None) -> str:
-    """Make a line harmless, and cut it at this width, by default that of the terminal."""
+    """Escape control characters in a line, and truncate it to `cells_max` cells (by default, the terminal width)."""
     text = printable(text)
     cells_max = width() if cells_max is None else cells_max
     return text if cell_len(text) <= cells_max else f"{set_cell_size(text, cells_max - 1)}…"
 
 
 def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
-    """Return lines with aligned columns. Those in `numbers` are aligned to the right. The widest are cut to fit."""
-    # Not `rich.table`: it takes a millisecond for a row, and a list can have a hundred thousand.
+    """Format rows as lines with aligned columns.
+
+    `numbers` lists the indexes of the right-aligned columns. If the table is too wide for the terminal, the widest
+    columns are truncated.
+    """
+    # `rich.table` is too slow: it takes a millisecond per row, and a list can have 100,000 rows.
     widths = [max(cell_len(printable(text)) for text in column) for column in zip(*rows, strict=True)]
     line_cells = width()
     while sum(widths) + 2 * (len(widths) - 1) > line_cells and max(widths) > COLUMN_CELLS_MIN:
@@ -57,7 +64,10 @@ def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[st
 
 
 def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
-    """Return a table whose last column is never cut. A text that does not fit there is wrapped below its row."""
+    """Format rows as a table without truncating the last column.
+
+    If a value in the last column does not fit, it is moved below its row and wrapped.
+    """
     lines = table(rows, numbers)
     if all(line.endswith(printable(row[-1])) for line, row in zip(lines, rows, strict=True)):
         return lines
@@ -73,22 +83,31 @@ def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ())
 
 
 def wrapped(text: str, indent_cells: int | None = None) -> str:
-    """Break lines at the width of the terminal. By default, a line goes on two cells further in than it began."""
+    """Escape control characters in `text`, and wrap its lines at the terminal width.
+
+    Continuation lines are indented by `indent_cells`, or by default two cells more than the line that they continue.
+    """
     return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width(), indent_cells))
 
 
 def error_text(sentence: object) -> str:
-    """Return an error for standard error, harmless and wrapped. It may repeat what a user wrote."""
+    """Format an error message for standard error: add the prefix "Error:", escape control characters and wrap it.
+
+    The message may safely contain user input.
+    """
     return "\n".join(_parts(printable(f"Error: {sentence}"), _error_width()))
 
 
 def print_error(sentence: object) -> None:
-    """Print an error."""
+    """Print an error message to standard error, with the prefix "Error:"."""
     print(error_text(sentence), file=sys.stderr, flush=True)
 
 
 def _error_width() -> int:
-    """The width of standard error, which can be a terminal while standard output is a pipe, or the other way round."""
+    """Return the terminal width for standard error.
+
+    It is measured separately from standard output, because only one of the two may be a terminal.
+    """
     if (columns := os.environ.get("COLUMNS", "")).isdecimal() and int(columns):
         return int(columns)
     try:
@@ -98,7 +117,10 @@ def _error_width() -> int:
 
 
 def quotation(text: str) -> Iterator[str]:
-    """Yield somebody's text with a bar before each line, so that none of it can pass for a line of ours."""
+    """Yield the lines of untrusted text, wrapped and prefixed with a vertical bar.
+
+    The prefix prevents the text from being mistaken for the command's own output.
+    """
     cells_max = max(COLUMN_CELLS_MIN, width() - 4)
     for line in harmless(text).expandtabs().rstrip("\n").split("\n"):
         for part in _parts(line, cells_max, 0):
@@ -118,7 +140,10 @@ def _parts(line: str, cells_max: int, indent_cells: int | None = None) -> Iterat
 
 
 def reserve_output() -> TextIO:
-    """Return standard output for our report alone. What users' code and its programs print goes to standard error."""
+    """Redirect standard output to standard error, and return a file that writes to the original standard output.
+
+    This keeps anything that user code or its subprocesses print out of the command's own report.
+    """
     output = os.fdopen(os.dup(1), "w", encoding=sys.stdout.encoding, errors="backslashreplace", closefd=False)
     os.dup2(2, 1)
     sys.stdout = sys.stderr

@@ -1,1 +1,4 @@
-"""`recovery up`: `file` and `table` read a team's options, `running` checks them, and `members` keeps them running."""
+"""The implementation of `recovery up`.
+
+`file` and `table` parse a team file, `running` validates and starts the team, and `members` supervises its processes.
+"""

@@ -1,4 +1,4 @@
-"""Read a team's file."""
+"""Parses a team file, the TOML file that tells `recovery up` what to run."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from recovery.cli.up.members import Member
 from recovery.cli.up.table import (
     ENVIRONMENT,
     Kind,
-    in_words_of_file,
     key_of,
     known_keys,
     parameters_of,
     read_environment,
     read_options,
+    replace_flags_with_keys,
     unknown_key,
 )
 from recovery.errors import Misconfigured
@@ -43,7 +43,7 @@ from recovery.storage.settings import RETENTION_SECONDS, SCHEMA_VARIABLE, is_ser
 from recovery.storage.urls import read_url
 
 NAME_BYTES_MAX: Final = 40
-"""It is a part of a worker's name, and stands before each line."""
+"""The maximum length of a member's name, which is part of the worker's name and prefixes each line of output."""
 SERVE: Final = "serve"
 GROUPS: Final[dict[str, type[Options]]] = {
     "schedule": ScheduleOptions,
@@ -51,20 +51,23 @@ GROUPS: Final[dict[str, type[Options]]] = {
     "deliver": DeliverOptions,
     "limit": LimitOptions,
 }
-"""The kinds of tables that are written [GROUP.NAME]."""
+"""The `Options` class for each kind of TOML table whose heading has the form [GROUP.NAME]."""
 STORED: Final = (ScheduleOptions, WebhookOptions, LimitOptions)
-"""These start no process. They are stored in the database, under the name in their heading."""
+"""The kinds of TOML table that start no process. Each is stored in the database under the name in its heading."""
 NO_DATABASE: Final = "sqlite://"
-"""Stands in for a wrong URL, so that the rest of the file can be checked. It is never opened."""
+"""A placeholder for an invalid URL, so that the rest of the file can still be validated. It is never opened."""
 DEEP_KEY: Final = re.compile(
     r"""(?:^|[{,])[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){200}""", re.MULTILINE
 )
-"""Far beyond the levels of a payload. tomllib's time and memory grow with the square of a key's parts."""
+"""Matches a dotted TOML key with over 200 parts, which is far deeper than a payload may be nested.
+
+Such keys are rejected before parsing, because tomllib's time and memory use are quadratic in the number of parts.
+"""
 
 
 @dataclass(frozen=True)
 class TeamFile:
-    """The database of a team, a member for each table that could be read, and the mistakes of the others."""
+    """A parsed team file: its database, a member for each valid TOML table, and the error messages for the rest."""
 
     url: str = field(repr=False)
     table_prefix: str
@@ -72,14 +75,14 @@ class TeamFile:
     mistakes: list[str]
 
     def of(self, *kinds: type[Kind]) -> list[Member[Kind]]:
-        """Return the members of some kinds, in the order of the file."""
+        """Return the members whose options are instances of one of `kinds`, in file order."""
         members: list[Any] = [member for member in self.members if isinstance(member.options, kinds)]
         return members
 
 
 @dataclass(frozen=True)
 class Table:
-    """A table as it is written. `place` names its file and its heading."""
+    """An unvalidated TOML table from a team file. `place` holds the file name and heading, for error messages."""
 
     kind: type[Options]
     name: str
@@ -87,21 +90,24 @@ class Table:
     values: dict[str, Any] = field(repr=False)
 
 
-def _document(name: str) -> dict[str, Any]:
-    """Return what a file says. Raises Misconfigured or InvalidEnvelope."""
+def _read_toml(name: str) -> dict[str, Any]:
+    """Read and parse a TOML file. Raises Misconfigured or InvalidEnvelope."""
     text = read_text(name, JSON_BYTES_MAX)
     if DEEP_KEY.search(text):
         raise passed_limit(RecursionError(), name)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise Misconfigured(f"{name} is not valid TOML: {error}.{_unseen_cause(text, error)}") from error
+        raise Misconfigured(f"{name} is not valid TOML: {error}.{_paste_hint(text, error)}") from error
     except (RecursionError, ValueError) as error:
         raise passed_limit(error, name) from None
 
 
-def _unseen_cause(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Return a sentence if the error is at something that came with a paste, and looks harmless in an editor."""
+def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
+    """Return a hint if a TOML syntax error looks like a copy-and-paste artifact, or else an empty string.
+
+    Markdown fences, bare carriage returns and non-ASCII punctuation are easy to overlook in an editor.
+    """
     if not (place := re.search(r"line (\d+), column (\d+)\)$", str(error))):
         return ""
     rest = text.replace("\r\n", "\n").split("\n")[int(place[1]) - 1][int(place[2]) - 1 :]
@@ -116,17 +122,18 @@ def _unseen_cause(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def enter_team(name: str, flags: dict[str, Any]) -> TeamFile:
-    """Read a file, and change to its folder. `flags` are those typed beside it, by key.
+    """Parse a team file, and change the working directory to the file's folder.
 
-    Raises Misconfigured only for a file that is not TOML. Other mistakes are in the result.
+    `flags` contains the options given on the command line, keyed by their TOML key. An error is raised only if the file
+    cannot be read as TOML. All other errors are returned in the result's `mistakes`.
     """
-    document = _document(name)
+    document = _read_toml(name)
     folder = Path(name).absolute().parent
     errors = Mistakes()
     shared = _shared_keys(document, flags, folder, errors)
     mistakes = [f"{name}: {key_of(WorkOptions, error.field)}: {error}" for error in errors]
     os.chdir(folder)
-    if "schema" in shared:  # For what this process does itself. Each member gets the option.
+    if "schema" in shared:  # The variable is for this process. Members receive the schema as an option.
         os.environ[SCHEMA_VARIABLE] = str(shared["schema"])
     flags = flags | {key: shared[key] for key in flags.keys() & shared.keys()}
     members = []
@@ -134,22 +141,26 @@ def enter_team(name: str, flags: dict[str, Any]) -> TeamFile:
         errors = Mistakes()
         if member := _member(table, shared, flags if table.kind is ServeOptions else {}, errors):
             members.append(member)
-        mistakes += described(table.place, table.kind, errors)
+        mistakes += format_errors(table.place, table.kind, errors)
     mistakes += _shorter_retentions(members)
     if not mistakes and all(isinstance(member.options, STORED) for member in members):
         mistakes.append(f"{name} starts nothing. Add a table for a worker.")
     return TeamFile(shared["url"], str(shared.get("table-prefix", "")), members, mistakes)
 
 
-def described(place: str, kind: type[Options], errors: Iterable[OptionError]) -> list[str]:
-    """Return the errors of a table in the words of its file."""
+def format_errors(place: str, kind: type[Options], errors: Iterable[OptionError]) -> list[str]:
+    """Format the errors of a TOML table for display, referring to TOML keys instead of command-line flags."""
     return [
-        f"{place} {key_of(kind, error.field)}".rstrip() + f": {in_words_of_file(kind, str(error))}" for error in errors
+        f"{place} {key_of(kind, error.field)}".rstrip() + f": {replace_flags_with_keys(kind, str(error))}"
+        for error in errors
     ]
 
 
 def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
-    """Yield a mistake for each table that would delete what another one is to keep."""
+    """Yield an error message for each member whose retention is shorter than another's on the same database.
+
+    Such a member would delete tasks that the other one is configured to keep.
+    """
     by_database: dict[object, dict[str, float]] = {}
     for member in members:
         options = member.options
@@ -164,7 +175,10 @@ def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
 
 
 def _shared_keys(document: dict[str, Any], flags: dict[str, Any], folder: Path, errors: Mistakes) -> dict[str, Any]:
-    """Return the defaults of all tables: the flags, and the usable keys above the first table. `url` is always set."""
+    """Return the default values that apply to every TOML table in a team file.
+
+    They come from the command-line flags and from the valid top-level keys. The result always contains `url`.
+    """
     keys = sorted(parameters_of(WorkOptions).keys() & parameters_of(ServeOptions).keys())
     shared = known_keys(dict(_above_first_table(document, keys, errors)), keys, errors)
     if shared.get("url") == "" or not isinstance(shared.get("url", ""), str):
@@ -178,7 +192,7 @@ def _shared_keys(document: dict[str, Any], flags: dict[str, Any], folder: Path, 
     with errors.about("url"):
         url = url_or_default(shared.get("url") or default_url_with_hint())
         shared["url"] = _absolute(url, folder if is_from_file else Path.cwd())
-    wrong = {key_of(WorkOptions, error.field) for error in errors}  # Each table would report these again.
+    wrong = {key_of(WorkOptions, error.field) for error in errors}  # Drop these, or every table would report them.
     return {"url": NO_DATABASE} | {key: value for key, value in shared.items() if key not in wrong}
 
 
@@ -214,12 +228,12 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
 
 
 def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
-    """Whether this table defines a worker named "limit", which files written for earlier releases may do."""
+    """Return whether a TOML table defines a worker named "limit", as files written for earlier releases may do."""
     return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
 
 def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors: Mistakes) -> Member[Options] | None:
-    """Return the member of a table, unless a key or a value is wrong."""
+    """Build a `Member` from a TOML table. If a key or value is invalid, add to `errors` and return None."""
     kind = table.kind
     name = table.name
     is_stored = table.kind in STORED
@@ -230,7 +244,7 @@ def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors:
     keys = parameters_of(kind).keys() - {"name"} if is_stored else {*parameters_of(kind), ENVIRONMENT}
     values = known_keys(table.values, keys, errors)
     environment = read_environment(values.pop(ENVIRONMENT, {}), errors)
-    if "RECOVERY_URL" in environment:  # Otherwise the team's URL would win, as an option does.
+    if "RECOVERY_URL" in environment:  # Otherwise the team's URL would override the variable, like any option.
         values.setdefault("url", environment["RECOVERY_URL"])
     if is_service(values.get("url", "")):  # The shared settings reach this member through the service.
         shared = {}
@@ -245,7 +259,7 @@ def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors:
 
 
 def _absolute(url: str, folder: Path) -> str:
-    """Return a URL that names the same SQLite file from any folder."""
+    """Return `url` with a relative SQLite path resolved against `folder`. Other URLs are returned unchanged."""
     parts = read_url(url)
     if (
         parts.get_backend_name() != "sqlite"
@@ -257,10 +271,13 @@ def _absolute(url: str, folder: Path) -> str:
 
 
 def loose_ends(team: TeamFile) -> Iterator[str]:
-    """Yield a warning for each table whose counterpart is not in the file."""
+    """Yield a warning for each TOML table that depends on something missing from the team file.
+
+    An example is a schedule that sends to a queue for which the file has no worker.
+    """
     workers = [member.options for member in team.of(WorkOptions)]
     queues = {name for worker in workers for name in worker.queues or DEFAULT_QUEUES}
-    knows_queues = all(worker.queues or not worker.app for worker in workers)  # An App names its own.
+    knows_queues = all(worker.queues or not worker.app for worker in workers)  # An App defines its own queues.
     for member in team.members:
         source = member.options
         if isinstance(source, WebhookOptions | ScheduleOptions) and knows_queues and source.to not in queues:

@@ -1,4 +1,4 @@
-"""Keep the members of a team running, each in a process of its own."""
+"""Runs each member of a team in its own process, and restarts members that exit."""
 
 from __future__ import annotations
 
@@ -24,28 +24,32 @@ Kind_co = TypeVar("Kind_co", bound=Options, covariant=True)
 
 @dataclass(frozen=True)
 class Member(Generic[Kind_co]):
-    """A command that `up` runs. `place` names the file and the heading of its table, for errors."""
+    """One command that `recovery up` runs, such as a worker or the service.
+
+    `place` holds the file name and the heading of the member's TOML table, for error messages.
+    """
 
     name: str
     options: Kind_co
     place: str = ""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
     restarts: bool = True
-    """Whether it is started again after it has ended by itself."""
+    """Whether the member is restarted after it exits on its own."""
     is_essential: bool = False
-    """Whether an error that it raises ends all members."""
+    """Whether an error raised by this member stops all members."""
 
     @contextmanager
     def applied(self) -> Iterator[Kind_co]:
-        """Yield its options, with its environment and its schema in force."""
+        """Activate the member's environment variables and schema for a `with` block, and yield its options."""
         with with_variables(self.environment), self.options.applied():
             yield self.options
 
 
 class Members(Processes):
-    """A process for each member, which looks after its own processes as it does outside a team.
+    """Runs and supervises one process per team member.
 
-    `remark` follows the error of a member that will start again.
+    Each member manages its own child processes, just as it does outside a team. `remark` is appended to the error
+    message of a member that is about to be restarted.
     """
 
     _is_urgent = False
@@ -58,9 +62,9 @@ class Members(Processes):
 
     def _run(self, member: Member[Options], _: Note) -> int:
         try:
-            with member.applied() as options:  # Not a new program, so that no list of processes shows a password.
+            with member.applied() as options:  # Run without exec, so that no password appears in the process list.
                 return options.run()
-        except (RecoveryError, OSError) as error:  # It may get repaired, and the others go on meanwhile.
+        except (RecoveryError, OSError) as error:  # The cause may get fixed, so the other members keep running.
             if member.is_essential:
                 raise
             print_error(f"{error} {self._remark}".rstrip())
@@ -68,7 +72,7 @@ class Members(Processes):
             return 1
 
     def _pause(self) -> None:
-        if self._is_urgent:  # Repeated, because a member ignores one that comes within a second of its first.
+        if self._is_urgent:  # Keep signalling, because a member ignores signals for a second after the first one.
             self._signal_all(signal.SIGTERM)
         self._wait(POLL_SECONDS)
 
@@ -76,18 +80,18 @@ class Members(Processes):
         time.sleep(seconds)
 
     def _end_now(self) -> None:
-        self._is_urgent = True  # A killed member could not give its tasks back, so it gets a second signal instead.
+        self._is_urgent = True  # Send a second SIGTERM instead of SIGKILL, so members can release their tasks.
 
 
 class NamedMembers(Members):
-    """The same, with the name of a member before each line that it prints."""
+    """Runs the members of a team like `Members`, and prefixes each line of output with the member's name."""
 
     def __init__(self, members: Sequence[Member[Options]]) -> None:
         self._output = Output([member.name for member in members])
         super().__init__(members)
 
     def _run(self, member: Member[Options], note: Note) -> int:
-        self._output.speak_as(member.name)
+        self._output.redirect_output(member.name)
         return super()._run(member, note)
 
     def _wait(self, seconds: float) -> None:
@@ -98,7 +102,7 @@ class NamedMembers(Members):
         self._output.flush(self._names[job])
         if not (self._signal or job.is_over):
             cause = f"signal {-code}" if code < 0 else f"exit code {code}"
-            self._output.say(self._names[job], f"Exited with {cause}. Restarting.")
+            self._output.print_line(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
-        """Leave it to `_after`, which names the member."""
+        """Do nothing, because `_after` already reports the killed process with the member's name."""

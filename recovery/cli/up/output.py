@@ -1,4 +1,4 @@
-"""Put a member's name before each line that it, or anything that it starts, prints."""
+"""Prefixes each line that a team member or its subprocesses print with the member's name."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COLOURS: Final = (36, 32, 35, 34, 33)
 
 
 class _Stream:
-    """A pipe whose lines go on to standard output or standard error."""
+    """A pipe whose lines are forwarded to standard output or standard error, each prefixed with a label."""
 
     def __init__(self, label: str, colour: int, target: int) -> None:
         has_colour = os.isatty(target) and not os.environ.get("NO_COLOR")
@@ -43,14 +43,14 @@ class _Stream:
         self._rest = ""
 
     def write(self, lines: Sequence[str]) -> None:
-        # With control characters, one member could write over its name, and speak as another.
+        # Escape control characters, or a member could overwrite its prefix and impersonate another member.
         texts = (self._prefix + harmless(f"{line}\n") for line in lines)
         with suppress(OSError):  # A closed terminal or a full disk must not stop the team.
             write_lines(self.target, (text.encode() for text in texts))
 
 
 class Output:
-    """The pipes of all members. They outlast a member's process."""
+    """Owns the output pipes of all team members. The pipes stay open when a member's process restarts."""
 
     def __init__(self, names: Sequence[str]) -> None:
         cells = max(map(cell_len, names))
@@ -63,8 +63,11 @@ class Output:
         for stream in self._streams.values():
             self._poll.register(stream.read_end, select.POLLIN)
 
-    def speak_as(self, name: str) -> None:
-        """In a member's process: print to its pipes from now on."""
+    def redirect_output(self, name: str) -> None:
+        """Redirect standard output and standard error to the pipes of the member `name`.
+
+        Call this in the member's own process.
+        """
         for (owner, target), stream in self._streams.items():
             if owner == name:
                 os.dup2(stream.write_end, target)
@@ -72,18 +75,18 @@ class Output:
             os.close(stream.write_end)
 
     def relay(self, seconds: float) -> None:
-        """Pass on what was printed. If there is nothing, wait for up to this time."""
+        """Forward the members' pending output. If there is none, wait up to `seconds` for some."""
         ready = dict(self._poll.poll(seconds * 1000))
         for stream in self._streams.values():
             if stream.read_end in ready:
                 stream.relay()
 
     def flush(self, name: str) -> None:
-        """Pass on the last words of a member that has ended."""
+        """Forward the remaining output of a member that exited, including an unfinished last line."""
         self.relay(0)
         for target in (STANDARD_ERROR, STANDARD_OUTPUT):
             self._streams[name, target].flush()
 
-    def say(self, name: str, sentence: str) -> None:
-        """Print a line about a member."""
+    def print_line(self, name: str, sentence: str) -> None:
+        """Print a message to standard error, prefixed with the member's name."""
         self._streams[name, STANDARD_ERROR].write([sentence])

@@ -1,4 +1,4 @@
-"""Check a team, store its schedules, webhooks and limits, and start its members."""
+"""Validates a team, stores its schedules, webhooks and limits, and starts its members."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from recovery.cli.commands.service.serve import ServeOptions
 from recovery.cli.commands.service.webhooks import WEBHOOK_ARGUMENTS, WebhookOptions
 from recovery.cli.commands.work import WorkOptions
 from recovery.cli.input.mistakes import Mistakes, OptionError
-from recovery.cli.options import call_with_retry, database_options, opened
+from recovery.cli.options import call_with_retry, database_options, open_database
 from recovery.cli.output.terminal import print_error
-from recovery.cli.up.file import STORED, TeamFile, described, loose_ends
+from recovery.cli.up.file import STORED, TeamFile, format_errors, loose_ends
 from recovery.cli.up.members import Member, NamedMembers
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import is_service
@@ -34,21 +34,31 @@ MISTAKE_CHARACTERS_MAX: Final = 1_000
 
 
 def run_team(team: TeamFile, link_for: str) -> int:
-    """Run until a signal comes, and return the exit code. If there are mistakes, print them all and start nothing."""
+    """Run a team until a signal stops it, and return the exit code.
+
+    If the team's configuration has errors, print them all and start nothing. `link_for` is the user name for the web
+    page's sign-in link.
+    """
     if mistakes := _prepare(team):
         for mistake in mistakes:
             print_error(mistake)
         return 2
     if not is_service(team.url):
-        call_with_retry(partial(_note_others, team))
+        call_with_retry(partial(_report_unlisted, team))
     for warning in loose_ends(team):
         print(f"Warning: {warning}", file=sys.stderr)
     members = team.of(ServeOptions, DeliverOptions, WorkOptions)
-    return NamedMembers([replace(one, options=_with_page(one.options, team, link_for)) for one in members]).run()
+    return NamedMembers(
+        [replace(member, options=_with_page(member.options, team, link_for)) for member in members]
+    ).run()
 
 
 def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
-    """Let the service print a sign-in link, and the links to questions lead to the team's own page."""
+    """Return a member's options with the web page settings filled in.
+
+    The service is configured to print a sign-in link for the user `link_for`. A dispatcher that posts questions links
+    to the team's own page by default.
+    """
     if isinstance(options, ServeOptions):
         return replace(options, link_for=link_for)
     services = team.of(ServeOptions)
@@ -58,24 +68,30 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 
 def _prepare(team: TeamFile) -> list[str]:
-    """Check all members, migrate and store. Return the mistakes: from the first one on, the database is left alone."""
+    """Validate all members, migrate the database, and store the team's webhooks, limits and schedules.
+
+    Return the error messages. After a stage has found an error, the later stages do not change the database.
+    """
     others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())
     if mistakes:
         return mistakes + _check(team.of(WorkOptions), WorkOptions.mistakes_without_database)
-    if not is_service(team.url):  # After a reboot, the database server may start later than this.
+    if not is_service(team.url):  # After a reboot, the database server may start later than this command.
         call_with_retry(lambda: migrate(team.url, table_prefix=team.table_prefix))
     return _check(team.of(WorkOptions), WorkOptions.mistakes) or _store(team)
 
 
 def _check(members: Sequence[Member[Options]], find_mistakes: Callable[[Any], list[OptionError]]) -> list[str]:
-    """Check each member in a process of its own, because that imports the user's code."""
+    """Validate members with `find_mistakes`, and return the error messages.
+
+    Each member is validated in its own subprocess, because validation imports the user's code.
+    """
     reports = [Note(REPORT_BYTES) for _ in members]
 
     def check(member: Member[Options], report: Note, note: Note) -> int:
-        note.write(b"checking")  # So that `after_death` runs if the user's code ends the process.
+        note.write(b"checking")  # This makes `after_death` run if the user's code exits the process.
         with member.applied() as options:
-            _write(report, described(member.place, type(options), find_mistakes(options)))
+            _write(report, format_errors(member.place, type(options), find_mistakes(options)))
         note.take()
         return 0
 
@@ -97,25 +113,31 @@ def _write(report: Note, mistakes: list[str]) -> None:
 
 
 def _store(team: TeamFile) -> list[str]:
-    """Add or replace the webhooks, limits and schedules. Return what the database refuses, such as a token's name."""
+    """Add or replace the team's webhooks, limits and schedules in the database.
+
+    Return an error message for each one that is refused, such as a webhook whose name is already used by a token.
+    """
     mistakes = []
     for member in team.of(WebhookOptions):
         errors = Mistakes()
         with member.applied() as webhook, errors.about("", WEBHOOK_ARGUMENTS):
             print(f"The webhook {member.name!r} is at {call_with_retry(webhook.create).path}")
-        mistakes += described(member.place, WebhookOptions, errors)
+        mistakes += format_errors(member.place, WebhookOptions, errors)
     for table in [] if mistakes else [*team.of(LimitOptions), *team.of(ScheduleOptions)]:
         errors = Mistakes()
         with table.applied() as options, errors.about(""):
             if code := call_with_retry(options.run):
                 raise typer.Exit(code)
-        mistakes += described(table.place, type(table.options), errors)
+        mistakes += format_errors(table.place, type(table.options), errors)
     return mistakes
 
 
-def _note_others(team: TeamFile) -> None:
-    """Name what is stored but not in the file. It stays, because a person or another team may have added it."""
-    with opened(Queue, team.url, team.table_prefix) as queue:
+def _report_unlisted(team: TeamFile) -> None:
+    """Print a note for each schedule, webhook or limit that is in the database but not in the team file.
+
+    These are not removed, because a person or another team may have added them.
+    """
+    with open_database(Queue, team.url, team.table_prefix) as queue:
         stored = {("schedule", schedule.name) for schedule in queue.schedules() if not schedule.paused}
         stored |= {("webhook", webhook.name) for webhook in queue.webhooks()}
         limits = {status.queue: status.limit for status in queue.queues(with_ended=False) if status.limit}

@@ -1,6 +1,6 @@
-"""Read a table of a team's file as the options of a command.
+"""Parses one TOML table of a team file as the options of a command.
 
-The keys, their types and their limits are those of the command's flags, so none is listed here.
+The keys, types and limits are taken from the command's own option definitions, so they are not repeated here.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Kind = TypeVar("Kind", bound=Options)
 
 @cache
 def parameters_of(kind: type[Options]) -> dict[str, Any]:
-    """Return the options and arguments of a command by key: `--pause-after` is `pause-after`."""
+    """Return a command's options and arguments, keyed by their TOML key (`pause-after` for `--pause-after`)."""
     return {
         max(parameter.opts, key=len).removeprefix("--"): parameter
         for parameter in command_of(kind).params
@@ -35,13 +35,16 @@ def parameters_of(kind: type[Options]) -> dict[str, Any]:
 
 
 def unknown_key(key: str, keys: Collection[str], otherwise: str) -> OptionError:
-    """Say that a key does not exist, and which one may be meant."""
+    """Return the error for an unknown TOML key. It suggests a similar key if there is one, or else adds `otherwise`."""
     similar = difflib.get_close_matches(key.replace("_", "-"), keys, 1, 0.7)
     return OptionError(key, "There is no such key. " + (f"Did you mean {similar[0]}?" if similar else otherwise))
 
 
 def known_keys(table: Mapping[str, Any], keys: Collection[str], mistakes: Mistakes) -> dict[str, Any]:
-    """Return the values of the keys that exist, spelled with dashes. Any other key is a mistake."""
+    """Return the entries of `table` whose keys are in `keys`, with underscores in the keys replaced by dashes.
+
+    Unknown and duplicate keys are added to `mistakes`.
+    """
     values = {}
     for written, value in table.items():
         if (key := written.replace("_", "-")) in values:
@@ -57,7 +60,10 @@ def known_keys(table: Mapping[str, Any], keys: Collection[str], mistakes: Mistak
 
 
 def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
-    """Return the variables of the key `env`."""
+    """Validate the value of a table's `env` key, and return it as environment variables.
+
+    If it is invalid, add an error to `mistakes` and return an empty dictionary.
+    """
     if isinstance(value, dict) and all(_is_variable(*item) for item in value.items()):
         return value
     mistakes.append(OptionError(ENVIRONMENT, 'It must be a table of strings, like { NAME = "text" }.'))
@@ -65,14 +71,19 @@ def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
 
 
 def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes) -> Kind | None:
-    """Return the options with these values by key, or None if there are mistakes. Other keys are ignored."""
+    """Build an instance of the `Options` class `kind` from a TOML table's values. Unknown keys are ignored.
+
+    Invalid values are added to `mistakes`. Return None if that list is not empty.
+    """
     command = command_of(kind)
     context = command.context_class(command)
     by_field = {parameter.name: values[key] for key, parameter in parameters_of(kind).items() if key in values}
     for parameter in command.params:
         try:
             texts = (
-                {parameter.name: _as_typed(by_field[parameter.name], parameter)} if parameter.name in by_field else {}
+                {parameter.name: _as_command_line_value(by_field[parameter.name], parameter)}
+                if parameter.name in by_field
+                else {}
             )
             parameter.handle_parse_result(context, texts, [])
         except typer.BadParameter as error:
@@ -85,12 +96,12 @@ def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes
 
 
 def key_of(kind: type[Options], field: str) -> str:
-    """Return the key behind the field of an error. That of an unknown key is the key as it was written."""
+    """Return the TOML key for the option `field`. If there is no such option, return `field` unchanged."""
     return next((key for key, parameter in parameters_of(kind).items() if parameter.name == field), field)
 
 
-def in_words_of_file(kind: type[Options], sentence: str) -> str:
-    """Return a sentence with keys in place of flags."""
+def replace_flags_with_keys(kind: type[Options], sentence: str) -> str:
+    """Rewrite an error message so that it refers to TOML keys instead of command-line flags."""
     sentence = sentence.replace("after --.", "with --program.").replace("after two dashes", "in --program")
     sentence = re.sub(r"(?<=for example: )-- (.+)", lambda words: json.dumps(words[1].split()), sentence)
     if "recovery " in sentence:  # A suggested command needs its dashes.
@@ -106,15 +117,15 @@ def _is_variable(name: str, value: object) -> bool:
     return bool(re.fullmatch(r"[^=\0]+", name)) and isinstance(value, str) and "\0" not in value
 
 
-def _as_typed(value: Any, parameter: Any) -> bool | str | list[str]:
-    """Return a value in the form in which its option converts it. Raises ValueError."""
+def _as_command_line_value(value: Any, parameter: Any) -> bool | str | list[str]:
+    """Convert a TOML value to the form that Click would get from the command line. Raises ValueError."""
     if getattr(parameter, "is_flag", False):
         if not isinstance(value, bool):
             raise ValueError("It must be true or false.")
         return value
     if parameter.nargs == -1 and not isinstance(value, list):
         raise ValueError('It must be a list of words, like ["./check", "--strict"].')
-    if value == [] and _is_option(parameter):  # The default would apply, which is not what an empty list says.
+    if value == [] and _is_option(parameter):  # Click would silently use the default for an empty list.
         raise ValueError("It is empty. Give a value, or leave out the key.")
     if parameter.multiple or parameter.nargs == -1:
         return [_text(item, parameter.metavar) for item in (value if isinstance(value, list) else [value])]

@@ -1,1 +1,1 @@
-"""The demo, the benchmarks and the torture."""
+"""The commands for evaluating recovery: `demo`, `bench` and `torture`."""

@@ -1,4 +1,4 @@
-"""`recovery bench`: the benchmarks, from the installed package or from the checkout around it."""
+"""`recovery bench`, which runs the benchmarks from the installed package or from a source checkout."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 from recovery.errors import Misconfigured
 
 PLACES = ("recovery.benchmarks", "benchmarks")
-"""Inside the installed package, or beside it in a checkout."""
+"""The import paths of the benchmarks: the first for an installed package, the second for a source checkout."""
 
 
 def bench(context: typer.Context) -> None:
@@ -20,7 +20,7 @@ def bench(context: typer.Context) -> None:
 
 
 def benchmarks_module(module: str) -> ModuleType:
-    """Import a module of the benchmarks, which no other command has to wait for."""
+    """Import a module of the benchmarks on demand, so that other commands do not pay for the import."""
     for name in PLACES:
         if importlib.util.find_spec(name) is not None:
             return importlib.import_module(f"{name}.{module}")

@@ -1,4 +1,4 @@
-"""How the demo, the benchmarks and the torture start further Python processes."""
+"""Helpers for starting Python subprocesses in the demo, the benchmarks and the torture test."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ RECOVERY: Final = (sys.executable, "-m", "recovery")
 
 
 def child_environment(**variables: str) -> dict[str, str]:
-    """Return an environment in which Python imports from where this process does.
+    """Return environment variables that give a Python subprocess the same import path as this process.
 
-    Otherwise `-m` and `-c` look in the current folder first, which may be a checkout beside the installed package.
+    Without them, `python -m` and `python -c` search the current folder first, and might import a source checkout
+    instead of the installed package.
     """
     paths = os.pathsep.join(str(Path(path).absolute()) for path in sys.path)
     return os.environ | {"PYTHONSAFEPATH": "1", "PYTHONPATH": paths} | variables

@@ -1,4 +1,4 @@
-"""`recovery demo`: a message survives a killed worker, a late result and a lost answer, with real processes."""
+"""`recovery demo`, which shows a message surviving a killed worker, a late result and a lost acknowledgement."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def demo(
     if (team and receiver_url) or (port and not team):
         raise typer.BadParameter("--port needs --team, and --team has no --receiver-url.")
     if prepare:
-        prepare_tables([given for given in (url, receiver_url) if given])
+        prepare_tables([database_url for database_url in (url, receiver_url) if database_url])
         return
     with ExitStack() as stack:
         if team:
@@ -65,7 +65,7 @@ def demo(
 
 
 def prepare_tables(urls: list[str]) -> None:
-    """Create tables that stay."""
+    """Create permanent demo tables in each database, for a role that may not create tables itself (--prepare)."""
     if not urls:
         raise Misconfigured("--prepare needs --url or --receiver-url.")
     for url in urls:
@@ -75,7 +75,10 @@ def prepare_tables(urls: list[str]) -> None:
 
 
 def demo_tables(url: str, stack: ExitStack) -> str:
-    """Return the prefix of new tables, which the stack drops. A role that may create none gets the prepared ones."""
+    """Create temporary demo tables, and return their prefix. They are dropped when `stack` closes.
+
+    If the database role may not create tables, return the prefix of the tables made earlier with --prepare.
+    """
     prefix = f"demo_{secrets.token_hex(4)}_"
     try:
         migrate(url, table_prefix=prefix)
@@ -90,7 +93,7 @@ def demo_tables(url: str, stack: ExitStack) -> str:
 
 
 def run(queue: Queue, receiver: Receiver, url: str) -> None:
-    """Make everything go wrong, and check each step."""
+    """Run the demo scenario: send one message, inject a series of failures, and verify and print each step."""
     print("agent-a wants to know what 2 + 3 is. Then everything goes wrong.\n")
     name = str(queue.settings.principal)
     effects_before = receiver.effect_count()
@@ -124,7 +127,7 @@ def run(queue: Queue, receiver: Receiver, url: str) -> None:
 
 
 def step(number: int, text: str, as_expected: object) -> None:
-    """Print a step, or end the demo if it did not happen."""
+    """Print a numbered step of the demo. If `as_expected` is false, print an error and exit instead."""
     if not as_expected:
         print_error(f"This did not happen: {text} Please report it as a bug.")
         raise typer.Exit(1)
@@ -132,7 +135,7 @@ def step(number: int, text: str, as_expected: object) -> None:
 
 
 def start_worker(owner: str, queue: Queue, url: str) -> subprocess.Popen[bytes]:
-    """Start `recovery work` with the handler below."""
+    """Start a `recovery work` subprocess that runs this module's `add` handler."""
     command = [*RECOVERY, "work", "--handler", "recovery.cli.commands.evaluation.demo:add", "--drain"]
     command += ["--owner", owner, "--lease-seconds", "1", "--table-prefix", queue.settings.table_prefix]
     command += ["--queue", str(queue.settings.principal)]
@@ -151,14 +154,14 @@ def claim_of(worker: subprocess.Popen[bytes], queue: Queue, task_id: str) -> Cla
 
 
 def add(payload: dict[str, Any], claim: Claim) -> int:
-    """The handler. The first worker takes so long that it can be killed."""
+    """Return the sum of the payload's numbers. The first attempt sleeps, so that the demo can kill its worker."""
     if claim.attempt == 1:
         time.sleep(60)
     return sum(payload["numbers"])
 
 
 def is_refused(queue: Queue, claim: Claim) -> bool:
-    """Try to finish a task whose claim is not valid any more."""
+    """Try to finish a task with a stale claim, and return whether the queue refused the result."""
     try:
         queue.finish(claim, 6)
     except Fenced:
@@ -167,7 +170,7 @@ def is_refused(queue: Queue, claim: Claim) -> bool:
 
 
 class LosesAnswers:
-    """A receiver that stores a reply, but whose answer never arrives."""
+    """A receiver that simulates a lost acknowledgement: it stores each reply and then raises ConnectionError."""
 
     def __init__(self, receiver: Receiver) -> None:
         self._receiver = receiver

@@ -46,8 +46,12 @@ The team is in {file}. Without a browser, use:
 
 
 def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitStack) -> int:
-    """Run until a signal comes, and return the exit code. The stack deletes the files."""
-    folder = tempfile.mkdtemp(prefix="demo-")  # A TemporaryDirectory would go when the first forked process ends.
+    """Run the demo team until a signal stops it, and return the exit code.
+
+    The demo's temporary files are deleted when `stack` closes.
+    """
+    # A TemporaryDirectory would be deleted as soon as the first forked process exits.
+    folder = tempfile.mkdtemp(prefix="demo-")
     stack.callback(shutil.rmtree, folder, ignore_errors=True)
     file = Path(folder, "team.toml")
     file.write_text(TEAM)
@@ -56,7 +60,7 @@ def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitS
         migrate(url)
     with Queue.open(url, table_prefix=table_prefix, principal=PERSON) as queue:
         queue.send("plan", {"prompt": "Add coupons to the shop"}, message_id=f"add-coupons-{secrets.token_hex(2)}")
-    stack.enter_context(chdir("."))  # To return from the team's folder.
+    stack.enter_context(chdir("."))  # Restore the working directory afterwards, because `enter_team` changes it.
     team = enter_team(str(file), {"url": url, "table-prefix": table_prefix, "port": port or free_port()})
     questions = suggested("questions", **database_options(team.url, table_prefix))
     print(INTRODUCTION.format(file=file, questions=questions), flush=True)
@@ -64,6 +68,6 @@ def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitS
 
 
 def free_port() -> int:
-    """Return a port that nothing uses, so that the demo can run beside a real service."""
+    """Return an unused TCP port, so that the demo can run alongside a real service."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return int(listener.getsockname()[1])

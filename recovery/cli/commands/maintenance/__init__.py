@@ -1,1 +1,1 @@
-"""The commands that look after the database."""
+"""The commands that maintain and diagnose the database."""

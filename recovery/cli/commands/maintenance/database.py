@@ -1,4 +1,4 @@
-"""The commands that look after the database."""
+"""The database maintenance commands: `migrate`, `purge`, `backup`, `restore` and `restored`."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import typer
 
 import recovery
 from recovery import Queue
-from recovery.cli.commands.maintenance.doctor import doctor as doctor  # Earlier releases had it here.
+from recovery.cli.commands.maintenance.doctor import doctor as doctor  # Its import path in earlier releases.
 from recovery.cli.commands.service.tokens import token_lines
-from recovery.cli.options import AsJson, Database, duration, shown
+from recovery.cli.options import AsJson, Database, duration, redacted_url
 from recovery.cli.output.progress import ProgressBar
 from recovery.cli.output.terminal import wrapped
 from recovery.model.encoding.display import printable
@@ -47,7 +47,7 @@ def migrate(
         print(json.dumps({"sql": statements}) if as_json else statements)
         return
     revision = recovery.migrate(database.url, table_prefix=database.table_prefix, report=_progress)
-    print(json.dumps({"revision": revision}) if as_json else f"{shown(database.url)} is ready.")
+    print(json.dumps({"revision": revision}) if as_json else f"{redacted_url(database.url)} is ready.")
 
 
 def purge(
@@ -77,7 +77,7 @@ def purge(
 def backup(*, file: File, database: Database) -> None:
     """Copy a SQLite database to FILE while it is in use. This works with a database of any release."""
     maintenance.backup_any_release(database.url, file, database.table_prefix)
-    print(f"{shown(database.url)} was copied to {printable(str(file))}.")
+    print(f"{redacted_url(database.url)} was copied to {printable(str(file))}.")
 
 
 def restore(*, file: File, database: Database) -> None:
@@ -87,9 +87,9 @@ def restore(*, file: File, database: Database) -> None:
     again.
     """
     recovery.restore(database.url, file, table_prefix=database.table_prefix, report=_progress)
-    print(f"{shown(database.url)} was restored from {printable(str(file))}.")
+    print(f"{redacted_url(database.url)} was restored from {printable(str(file))}.")
     with database.open() as queue:
-        _report_what_is_back(queue)
+        _warn_of_restored_data(queue)
 
 
 def restored(*, database: Database) -> None:
@@ -101,11 +101,14 @@ def restored(*, database: Database) -> None:
     with database.open() as queue:
         queue.restored()
         print("Every claim from before the restore is invalid now. You can start the workers.")
-        _report_what_is_back(queue)
+        _warn_of_restored_data(queue)
 
 
-def _report_what_is_back(queue: Queue) -> None:
-    """The copy does not know what was done or revoked after it was made."""
+def _warn_of_restored_data(queue: Queue) -> None:
+    """Warn about the open tasks and valid tokens in a restored database.
+
+    The tasks may have run, and the tokens may have been revoked, after the backup was made.
+    """
     if count := sum(queue.counts().open.values()):
         again = "Any work they did after the backup will be repeated, even with max_attempts=1."
         print(wrapped(f"Warning: Open tasks: {count}. {again}"), file=sys.stderr)

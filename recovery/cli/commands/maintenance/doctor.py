@@ -58,7 +58,7 @@ def doctor(
         raise typer.BadParameter("Name the code with either --app or --handler. --queue needs one of them.")
     try:
         with database.open(**({"principal": "recovery doctor"} if app or handler else {})) as queue:
-            findings = list(_rehearsed(queue, app, handler, queues)) if app or handler else queue.doctor()
+            findings = list(_rehearsal_findings(queue, app, handler, queues)) if app or handler else queue.doctor()
     except RecoveryError as error:
         findings = [Finding("error", str(error), "")]
     for finding in findings:
@@ -70,8 +70,14 @@ def doctor(
     raise typer.Exit(max(({"warning": 1, "error": 2}[finding.severity] for finding in findings), default=0))
 
 
-def _rehearsed(queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None) -> Iterator[Finding]:
-    """Yield the open requests that would not simply go on, and print how many there are of each kind."""
+def _rehearsal_findings(
+    queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None
+) -> Iterator[Finding]:
+    """Replay the open requests against an App or handler, and yield a finding for each one that may not continue.
+
+    A finding means that the request would fail, would behave differently, or could not be checked. Finally, print the
+    number of requests with each outcome.
+    """
     from recovery.cli.input.apps import load_app  # These are slow to import.
     from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse
 

@@ -13,13 +13,13 @@ import typer
 
 from recovery import Queue
 from recovery.cli.command import Options
-from recovery.cli.input.limits import AttemptsMax, ChainTasksMax, MaxHops, Retention, check_settings, chosen
+from recovery.cli.input.limits import AttemptsMax, ChainTasksMax, MaxHops, Retention, check_settings, without_none
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import (
     Check,
     duration,
     open_with_retry,
-    shown,
+    redacted_url,
 )
 from recovery.errors import Misconfigured
 from recovery.storage.settings import LEASE_SECONDS, hide_urls
@@ -30,9 +30,12 @@ from recovery.worker.pool.processes import Job, Note, Processes
 HOST: Final = "127.0.0.1"
 PORT: Final = 8040
 GRACE_SECONDS: Final = 10.0
-"""How long the service may take to end."""
+"""The time that the service is given to shut down."""
 KEEP_ALIVE_SECONDS: Final = 620
-"""Longer than load balancers keep an idle connection (1 to 10 minutes), or they answer 502 now and then."""
+"""The timeout for idle HTTP connections.
+
+It must exceed the idle timeout of load balancers (1 to 10 minutes), or they occasionally return 502 errors.
+"""
 
 Host = Annotated[str, typer.Option(metavar="ADDRESS", help="The address to listen on.")]
 AllowHost = Annotated[
@@ -78,18 +81,18 @@ class ServeOptions(Options):
         return mistakes
 
     def suggested_options(self) -> dict[str, str | None]:
-        """Return none: clients read the suggestions, and must not learn where the database is."""
+        """Return no options, because clients see the suggested commands and must not learn the database's location."""
         return {}
 
     def page_url(self) -> str:
-        """Return an address at which the page opens without a proxy."""
+        """Return the URL at which the web page can be reached directly, without a proxy."""
         host = self.host
-        if host in ("", "0.0.0.0", "::"):  # All addresses, of which the service knows only those that it allows.
+        if host in ("", "0.0.0.0", "::"):  # For a wildcard address, use a host name that the service accepts.
             host = self.allow_host[0] if self.allow_host else "localhost"
         return f"http://{f'[{host}]' if ':' in host else host}:{self.port}"
 
     def _settings(self) -> dict[str, Any]:
-        return chosen(
+        return without_none(
             lease_seconds=self.lease_seconds,
             chain_tasks_max=self.chain_tasks_max,
             max_hops=self.max_hops,
@@ -98,14 +101,16 @@ class ServeOptions(Options):
         )
 
     def _open_queue(self) -> Queue:
-        return open_with_retry(Queue, self.url, self.table_prefix, **chosen(retention_seconds=self.retention_seconds))
+        return open_with_retry(
+            Queue, self.url, self.table_prefix, **without_none(retention_seconds=self.retention_seconds)
+        )
 
     def _listen(self) -> socket.socket:
-        """Return the socket. While the service restarts, new connections wait at it."""
+        """Create the listening socket. It stays open while the service restarts, so new connections wait."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         try:
             listener = socket.create_server((self.host, self.port), family=family)
-            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Otherwise, an answer can take 40 ms more.
+            listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Avoids a 40 ms delay in responses.
         except (OSError, TypeError) as error:  # TypeError: the name cannot be encoded.
             raise Misconfigured(
                 f"{self.host}:{self.port} is in use, or not on this machine. Choose another --port or --host."
@@ -121,7 +126,7 @@ class ServeOptions(Options):
 
         self._open_queue().close()
         address = f"http://{self.host}:{self.port}"
-        print(f"Serving {shown(self.url)} at {address}", file=sys.stderr, flush=True)
+        print(f"Serving {redacted_url(self.url)} at {address}", file=sys.stderr, flush=True)
         service = Service(self.url, self.table_prefix, **self._settings())
         page = Page(service)
         if self.link_for:
@@ -139,7 +144,10 @@ class ServeOptions(Options):
 
 
 def _import_service() -> None:
-    """Import what needs the extra `http`, once for all processes that are forked."""
+    """Import the modules that need the `http` extra, so that forked processes inherit them.
+
+    Raises Misconfigured if the extra is not installed.
+    """
     try:
         for module in ("uvicorn", "recovery.http.page", "recovery.http.routes.api"):
             import_module(module)

@@ -77,7 +77,7 @@ def revoke(*, name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)],
 
 
 def token_lines(accesses: Sequence[Access]) -> list[str]:
-    """Return who has tokens, and what they allow."""
+    """Return a table of tokens, with their names and permissions."""
     rows = [("NAME", "TOKEN", "EXPIRES", "OPERATES", "SENDS TO", "WORKS ON", "ANSWERS", "RATE")]
     for access in accesses:
         expires = "never" if access.expires_at is None else clock_time(access.expires_at)

@@ -12,8 +12,8 @@ from recovery import migrate
 from recovery.cli.command import Options, command_of
 from recovery.cli.commands.service.serve import HOST, PORT, AllowHost, Host, LeaseSeconds, Port, ServeOptions
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.input.apps import Place, place_found_by_child, settings_for_options
-from recovery.cli.input.limits import chosen
+from recovery.cli.input.apps import Place, place_of_app_in_subprocess, settings_for_options
+from recovery.cli.input.limits import without_none
 from recovery.cli.options import (
     DATABASE,
     DEFAULT,
@@ -31,7 +31,7 @@ from recovery.errors import Misconfigured
 from recovery.storage.settings import LEASE_SECONDS, url_in_environment, url_or_default
 
 WORK_LIMITS = ("chain_tasks_max", "max_hops", "attempts_max", "retention_seconds")
-"""The settings that the service takes over from its workers."""
+"""The settings that the service inherits from the options of the workers started with it."""
 
 
 def up(
@@ -70,7 +70,7 @@ def up(
 
 
 def _run_file(context: Any, file: str, *others: str) -> int:
-    """Run the team of a file, with the options that were typed beside it."""
+    """Run the team defined in a TOML file, applying the command-line options, and return the exit code."""
     if others:
         raise typer.BadParameter("Give one file, and put the options of its workers in their tables.")
     typed = {
@@ -82,16 +82,16 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
-    """Return the service with the database and the settings of the workers' App, if they have one."""
+    """Return the service's options, updated with the database and settings of the workers' App if there is one."""
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or bool(url_in_environment())
     default_name = None if context.params["url"] else app_in_environment()
     if name := (names[0] if names else default_name):
         try:
-            place = place_found_by_child(name, place, is_url_named=is_url_named)
+            place = place_of_app_in_subprocess(name, place, is_url_named=is_url_named)
         except Misconfigured:
-            if not is_url_named:  # Otherwise the workers report it, and the service runs all the same.
+            if not is_url_named:  # With an explicit URL, the service can still run, and the workers report the error.
                 raise
     if place.url == service.url and not is_url_named:
         note_local_file()
@@ -102,20 +102,24 @@ def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
 
 
 def _run_flags(context: Any, service: ServeOptions) -> int:
-    """Run the service, and the workers that the other flags describe."""
+    """Run the service without a team file, and return the exit code.
+
+    Any extra command-line arguments are used as `recovery work` options to start workers as well.
+    """
     workers: list[Member[Options]] = []
     if context.args:
         work = _work_options(context, service)
-        if not work.app:  # The service has the limits of RECOVERY_APP, whose tasks this worker must not purge early.
+        # Inherit the limits that the service took from RECOVERY_APP, so that the App's tasks are not purged early.
+        if not work.app:
             missing = [name for name in WORK_LIMITS if getattr(work, name) is None]
             work = replace(work, **{name: getattr(service, name) for name in missing})
         workers.append(Member("work", work))
-        service = replace(service, **chosen(**{name: getattr(work, name) for name in WORK_LIMITS}))
+        service = replace(service, **without_none(**{name: getattr(work, name) for name in WORK_LIMITS}))
     with in_schema(service.schema):
         migrate(service.url, table_prefix=service.table_prefix)
     if mistakes := service.mistakes():
         raise mistakes[0]
-    # The handler is not checked: other machines rely on the service, and it may get repaired.
+    # The handler is not validated here. Other machines rely on the service, and a broken handler may be fixed later.
     members = [Member[Options]("serve", service, is_essential=True), *workers]
     return Members(members, "The service keeps running, and the workers will restart shortly.").run()
 
@@ -123,7 +127,7 @@ def _run_flags(context: Any, service: ServeOptions) -> int:
 def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
     command = command_of(WorkOptions)
     shared = {"url": service.url, "table_prefix": service.table_prefix, "lease_seconds": service.lease_seconds}
-    shared |= chosen(schema=service.schema)
+    shared |= without_none(schema=service.schema)
     parsed = command.make_context("work", list(context.args), context, default_map=shared)
     work: WorkOptions = command.callback(**parsed.params)
     if not (work.app or work.handler or work.agent or work.program) and (name := app_in_environment()):
@@ -134,8 +138,8 @@ def _work_options(context: Any, service: ServeOptions) -> WorkOptions:
 
 
 def user_name() -> str:
-    """Return who has started this, for what is done on the page."""
+    """Return the operating system user's name, under which actions on the web page are recorded."""
     try:
         return getpass.getuser().replace("/", "-")[:20]
-    except (KeyError, OSError):  # In a container, the user can have no name.
+    except (KeyError, OSError):  # In a container, the user may have no name.
         return "operator"

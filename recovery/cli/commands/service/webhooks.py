@@ -20,7 +20,7 @@ from recovery.cli.options import (
     Database,
     Rate,
     duration,
-    opened,
+    open_database,
 )
 from recovery.cli.output.terminal import clock_time, print_error, table, wrapped
 from recovery.model.access.webhooks import GITHUB, STRIPE, checked_webhook
@@ -73,7 +73,7 @@ Replace = Annotated[bool, typer.Option("--replace", help="If NAME exists, replac
 WEBHOOK_ARGUMENTS: Final = {"events": "event", "fields": "field", "secret": "secret_file"} | {
     name: name for name in ("kind", "to", "prompt", "rate", "budget_usd", "expires_in", "title", "key", "emit")
 }
-"""The option behind each argument of `Queue.create_webhook`."""
+"""Maps the arguments of `Queue.create_webhook` to the options that supply them, for error messages."""
 LABEL_CELLS: Final = 11
 REDELIVERY: Final = {GITHUB: "on GitHub, under Recent Deliveries", STRIPE: "in Stripe's Dashboard, with Resend"}
 
@@ -112,7 +112,7 @@ class WebhookOptions(Options):
         if self.as_json:
             print(_as_json(webhook, without="refused"))
             return 0
-        if self.kind == STRIPE:  # The secret came from there, so nobody needs to see it.
+        if self.kind == STRIPE:  # Stripe supplied the secret, so there is no need to print it.
             print(f"Path:    {webhook.path}", flush=True)
             print("Give Stripe the service's URL followed by the path.", file=sys.stderr)
             return 0
@@ -133,7 +133,7 @@ class WebhookOptions(Options):
     def create(self) -> Webhook:
         """Store the webhook, and return it with its secret."""
         secret = self._read_secret()
-        with opened(Queue, self.url, self.table_prefix) as queue:
+        with open_database(Queue, self.url, self.table_prefix) as queue:
             return queue.create_webhook(self.name, secret=secret, replace=self.replace, **self._arguments())
 
     def _read_secret(self) -> str | None:
@@ -168,7 +168,15 @@ def list_webhooks(*, database: Database, as_json: AsJson = False) -> None:
         print(f"There are no webhooks. See: {suggested('webhook create', help=True, url=None, table_prefix=None)}")
         return
     rows = [
-        (one.name, one.kind, one.path, one.to, one.rate or "none", ", ".join(one.events) or "all") for one in listed
+        (
+            webhook.name,
+            webhook.kind,
+            webhook.path,
+            webhook.to,
+            webhook.rate or "none",
+            ", ".join(webhook.events) or "all",
+        )
+        for webhook in listed
     ]
     print("\n".join(table([("NAME", "KIND", "PATH", "TO", "RATE", "EVENTS"), *rows])))
     for webhook in listed:
