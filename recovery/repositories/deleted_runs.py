@@ -32,8 +32,9 @@ class DeletedTask(Protocol):
 class DeletedRunRepository(Repository):
     """Sums up deleted tasks by function and by the minute in which they started."""
 
-    def add(self, tasks: Sequence[DeletedTask], now: float) -> None:
+    def add(self, tasks: Sequence[DeletedTask]) -> None:
         """Record tasks that are being deleted."""
+        now = float(self.execute(sa.select(NOW)).scalar_one())
         runs = defaultdict[tuple[str, str, float], list[float]](list)
         latest = defaultdict[str, float](float)
         for task in tasks:

@@ -18,7 +18,6 @@ from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, among_parameter, is_among
-from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.clock import NOW, NOW_ONCE
@@ -141,7 +140,6 @@ class EarlyDeletionRepository(Repository):
         self._forget(sorted(hopeless))
         for check_at, numbers in later.items():
             self._update(numbers, check_at=check_at)
-        DeletedRunRepository(self.unit).add([row for row in deletable.values() if not row.is_part_of_caller()], now)
         return Due(list(deletable.values()), page[-1] if len(page) == PAGE_ROWS else None)
 
     def held_by_reply(self) -> tuple[str, str] | None:

@@ -10,6 +10,7 @@ import sqlalchemy as sa
 
 from recovery.model import states
 from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.early_deletion import EarlyDeletionRepository, KeptRow, Position
 from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
 from recovery.repositories.rows import NumberedRow
@@ -87,7 +88,12 @@ class RetentionRepository(Repository):
     def delete_early(self, after: Position) -> tuple[int, Position | None]:
         """Delete the next tasks whose `keep` has ended. Return their number, and where to go on or None at the end."""
         rows, following = EarlyDeletionRepository(self.unit).find_due(after)
-        return self._delete(rows) if rows else 0, following
+        if not rows:
+            return 0, following
+        deleted = self._delete(rows)
+        # Last, because all processes that delete share these rows. Locking them earlier could deadlock.
+        DeletedRunRepository(self.unit).add([row for row in rows if not row.is_part_of_caller()])
+        return deleted, following
 
     def _with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
         """Return the numbers of the roots that have a task below them, or a retry."""
@@ -134,6 +140,11 @@ class RetentionRepository(Repository):
         entry = {"number": 0, "subject": subject, "fence": fence, "attempt": 0, "owner": "", "reason": ""}
         insert = self.backend.insert_new(journal, "number", "subject", "fence")
         self.execute(insert.values(entry | {"claimed_at": NOW, "ended_at": NOW}))
+        # Every send reads these entries, and only the highest matters.
+        of_deletions = (journal.c.number == 0, journal.c.subject == DATABASE)
+        lower = sa.select(journal.c.fence).where(*of_deletions, journal.c.fence < fence).correlate(None)
+        is_lower = journal.c.fence.in_(lower.with_for_update(skip_locked=True))
+        self.execute(sa.delete(journal).where(*of_deletions, is_lower))
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
         """Delete up to 1,000 receipts that are twice as old as tasks may be. Return the last id, or None at the end."""

@@ -217,3 +217,19 @@ def test_8_22_a_list_goes_on_after_a_task_that_was_deleted(queue, clock, stored_
     last = queue.task(task_ids[1])
     stored_after(100)
     assert [task.task_id for task in queue.tasks(after=last, newest=newest)] == [task_ids[0 if newest else 2]]
+
+
+def test_8_22_repeated_deletions_leave_no_growing_record(queue, stored_after):
+    """Each send reads the journal's entries about the whole database, so their number must stay constant."""
+    counts = set()
+    fences = []
+    for _ in range(5):
+        queue.send("default", {}, **SHORT)
+        claim = queue.claim("w")
+        fences.append(claim.fence)
+        queue.finish(claim, None)
+        assert stored_after(80) == set()
+        with queue.engine.connect() as connection:
+            counts.add(connection.exec_driver_sql("SELECT count(*) FROM journal").scalar())
+    assert len(counts) == 1
+    assert fences == [1, 2, 3, 4, 5]
