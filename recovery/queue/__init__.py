@@ -1,4 +1,4 @@
-"""`Queue`, `AsyncQueue` and `Receiver`: every method that callers use."""
+"""The main classes of the public API: `Queue`, `AsyncQueue` and `Receiver`."""
 
 from recovery.queue.queue import (
     NOT_ENDED,
@@ -11,7 +11,7 @@ from recovery.queue.queue import (
 )
 from recovery.repositories.public import ROW_LOCK_SECONDS
 
-LOOK_SECONDS = POLL_SECONDS  # Its released name.
+LOOK_SECONDS = POLL_SECONDS  # An alias for the name that earlier releases used.
 
 __all__ = [
     "LOOK_SECONDS",

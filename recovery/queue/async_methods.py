@@ -1,4 +1,4 @@
-"""The methods of one transaction as coroutines. Their arguments and descriptions are those in `methods`."""
+"""Coroutine versions of the single-transaction methods in `methods.py`, with the same signatures and docstrings."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ R = TypeVar("R")
 
 
 class Awaiting:
-    """Stands for a synchronous object, and calls it without blocking the event loop."""
+    """Base class for async wrappers, which call a synchronous object without blocking the event loop."""
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
-        """Return what `call` returns for the synchronous object."""
+        """Run `call` with the wrapped synchronous object as its argument, and return the result."""
         raise NotImplementedError
 
 
 def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Awaiting, P], Coroutine[Any, Any, R]]:
-    """Return a method as a coroutine function with the same arguments, result and description."""
+    """Wrap a synchronous method as a coroutine function with the same signature and docstring."""
 
     @wraps(method)
     async def call(self: Awaiting, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        # By name, because the queue of a service overrides the methods.
+        # Look the method up by name, because `RemoteQueue` overrides the methods.
         result: R = await self._with_sync(methodcaller(method.__name__, *args, **kwargs))
         return result
 

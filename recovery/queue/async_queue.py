@@ -1,4 +1,4 @@
-"""The queue and the receiver for asyncio: the same methods as coroutines, which run in threads of their own."""
+"""`AsyncQueue` and `AsyncReceiver`, which run the methods of `Queue` and `Receiver` in a thread pool for asyncio."""
 
 from __future__ import annotations
 
@@ -34,18 +34,25 @@ P = ParamSpec("P")
 R = TypeVar("R")
 D = TypeVar("D", bound=Database)
 THREADS_MAX: Final = 32
-LOOKING_THREADS: Final = 4
-"""Those of all calls of `wait` together, which would otherwise take every connection from the other calls."""
+POLLING_THREADS: Final = 4
+"""The number of threads that all `wait` calls share for polling.
+
+The limit stops many concurrent waits from using up the connections that other calls need.
+"""
 
 
 class OpenArguments(SettingsArguments, total=False):
-    """The settings, and whether the database is connected only at the first call."""
+    """The keyword arguments of `open`: the settings, plus `lazy`, which defers connecting until the first call."""
 
     lazy: bool
 
 
 async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
-    """Make a call in a thread. If the caller is cancelled, wait for the end of the transaction first."""
+    """Run `call` in the thread pool, and return its result.
+
+    If the coroutine is cancelled after `call` has started, it waits for the call and its transaction to end before it
+    raises CancelledError.
+    """
     cancellations: list[BaseException] = []
     context = contextvars.copy_context()
     context.run(CANCELLATIONS.set, cancellations)
@@ -55,7 +62,8 @@ async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
         return await asyncio.shield(answer)
     except asyncio.CancelledError as cancellation:
         cancellations.append(cancellation)
-        answer.add_done_callback(lambda done: done.cancelled() or done.exception())  # Or asyncio would log it.
+        # Retrieve any exception, so that asyncio does not log it as unhandled.
+        answer.add_done_callback(lambda done: done.cancelled() or done.exception())
         while not (running.cancel() or running.done()):
             try:
                 await asyncio.wait([answer])
@@ -65,31 +73,36 @@ async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
 
 
 class AsyncDatabase(Awaiting, Generic[D]):
-    """Opens at `async with`, at `await`, or at its first call. Takes the same arguments as its synchronous class."""
+    """Base class of `AsyncQueue` and `AsyncReceiver`, which take the same arguments as their synchronous classes.
 
-    _kind: ClassVar[type[Database]]
+    The database is opened by `async with`, by `await`, or by the first method call.
+    """
+
+    _sync_class: ClassVar[type[Database]]
     _engine: sa.Engine | AsyncEngine | None = None
 
     def __init__(self, engine: sa.Engine | AsyncEngine, **settings: Unpack[OpenArguments]) -> None:
         """Use your engine. Given an AsyncEngine, this opens its own connections with the same URL and arguments."""
         inner: Any = getattr(engine, "sync_engine", engine)
-        self._prepare(partial(self._kind if inner is engine else self._kind._for_async_engine, inner, **settings))
+        self._prepare(
+            partial(self._sync_class if inner is engine else self._sync_class._for_async_engine, inner, **settings)
+        )
         self._engine = engine
 
     @classmethod
     def open(cls, url: str | sa.URL | None = None, **settings: Unpack[OpenArguments]) -> Self:
         """Open by URL: `async with AsyncQueue.open(url) as queue`, or `queue = await AsyncQueue.open(url)`."""
         database = cls.__new__(cls)
-        database._prepare(partial(cls._kind.open, url, **settings))
+        database._prepare(partial(cls._sync_class.open, url, **settings))
         return database
 
-    def _prepare(self, make: Callable[[], Any]) -> None:
-        self._make = make
+    def _prepare(self, open_database: Callable[[], Any]) -> None:
+        self._open_database = open_database
         self._opening = threading.Lock()
         self._is_closed = False
         self._database: D | None = None
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
-        self._looking_threads = ThreadPoolExecutor(LOOKING_THREADS, "recovery-wait")
+        self._polling_threads = ThreadPoolExecutor(POLLING_THREADS, "recovery-wait")
 
     @property
     def _sync(self) -> D:
@@ -100,7 +113,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
     @property
     def settings(self) -> Settings:
-        """The settings with which it was opened."""
+        """The settings that the database was opened with."""
         return self._sync.settings
 
     @property
@@ -123,7 +136,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
             if self._is_closed:
                 raise Misconfigured(f"This {type(self).__name__} is closed. Open a new one.")
             if self._database is None:
-                self._database = self._make()
+                self._database = self._open_database()
 
     async def _opened_sync(self) -> D:
         if self._database is None:
@@ -155,7 +168,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
 class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     """`Queue` for asyncio. A function that you pass, such as the `report` of `purge`, is called in a thread."""
 
-    _kind = Queue
+    _sync_class = Queue
 
     fire_schedules = awaited(Queue.fire_schedules)
     reconcile = awaited(Queue.reconcile)
@@ -173,7 +186,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     async def receive_batch(
         self, envelopes: Iterable[Envelope] | AsyncIterable[Envelope], auth: AuthContext
     ) -> list[Ack]:
-        """See `Queue.receive_batch`. The messages may come from an asynchronous iterator."""
+        """Store messages one by one, like `Queue.receive_batch`. They may come from an asynchronous iterator."""
         if not isinstance(envelopes, AsyncIterable):
             return await self._call((await self._opened_sync()).receive_batch, envelopes, auth)
         acks: list[Ack] = []
@@ -185,15 +198,15 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
         return acks
 
     async def wait(self, task_id: str, timeout_seconds: Duration, by: Actor = None) -> Task:
-        """See `Queue.wait`. While it waits, it needs no thread and no connection of its own."""
+        """Wait for a task to end, like `Queue.wait`. No thread or connection is tied up while waiting."""
         await self._opened_sync()
         alarm = AsyncAlarm()
         ended = partial(self._sync.runtime.ended_task, task_id, by)
         with ExitStack() as stack:
-            for look, pause_seconds in enumerate(pauses(timeout_seconds)):
-                if (task := await call_in(self._looking_threads, ended)) is not None:
+            for poll, pause_seconds in enumerate(pauses(timeout_seconds)):
+                if (task := await call_in(self._polling_threads, ended)) is not None:
                     return task
-                if look == 0 and pause_seconds:
+                if poll == 0 and pause_seconds:
                     stack.enter_context(self._sync.runtime.watch_end(task_id, alarm.wake))
                 await alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
@@ -201,7 +214,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
     async def dispatch_once(
         self, receiver: Any, owner: str = "dispatcher", recipients: Sequence[str] | None = None
     ) -> Dispatched | None:
-        """See `Queue.dispatch_once`. `accept` may be a coroutine function."""
+        """Deliver one reply, like `Queue.dispatch_once`. The receiver's `accept` may be a coroutine function."""
         await self._opened_sync()
         if not delivery.check_receiver(receiver, may_be_async=True):
             return await self._call(self._sync.dispatch_once, receiver, owner, recipients)
@@ -214,7 +227,10 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
 
 
 def sync_queue(queue: Queue | AsyncQueue) -> Queue:
-    """Return the Queue that an AsyncQueue calls in its threads, or else the argument. This may block to open it."""
+    """Return the `Queue` that an `AsyncQueue` wraps, or the argument itself if it is already a `Queue`.
+
+    This blocks if the database has to be opened first.
+    """
     if not isinstance(queue, AsyncQueue):
         return queue
     if queue._database is None or queue._is_closed:
@@ -225,7 +241,7 @@ def sync_queue(queue: Queue | AsyncQueue) -> Queue:
 class AsyncReceiver(AsyncDatabase[Receiver]):
     """`Receiver` for asyncio. `apply` is a plain function, and runs in a thread."""
 
-    _kind = Receiver
+    _sync_class = Receiver
 
     @classmethod
     def open(

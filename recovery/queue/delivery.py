@@ -1,4 +1,4 @@
-"""One delivery (clause 7.14): call the receiver, decide what confirms a reply, and store the outcome."""
+"""Deliver one reply: call the receiver, classify its response or error, and store the outcome (clause 7.14)."""
 
 from __future__ import annotations
 
@@ -22,16 +22,19 @@ from recovery.model.validation import safe_text
 from recovery.storage.backends import is_database_error
 
 PERMANENT: Final = (PayloadCollision, InvalidEnvelope, Unauthorized)
-"""Errors of a receiver that would refuse the same reply again."""
+"""The receiver errors that are permanent: the receiver would refuse the same reply again."""
 ABSENT: Final = (Unavailable, Busy, ConnectionRefusedError)
-"""Errors of a receiver that has not seen the reply."""
+"""The errors which mean that the reply never reached the receiver."""
 OTHER_DRIVERS: Final = frozenset({"apsw", "asyncpg", "psycopg2", "pymongo", "pymysql"})
 DRIVER_ERRORS: Final = frozenset({"DatabaseError", "InterfaceError"})
-"""The names that PEP 249 gives to the errors of every driver."""
+"""The exception class names that PEP 249 requires of every database driver."""
 
 
 class NotAccepted(RecoveryError):
-    """The receiver has not confirmed a reply. It may have asked for a `delay` in seconds before the next request."""
+    """Raised when the receiver did not confirm a reply.
+
+    `delay` is the number of seconds that the receiver asked the dispatcher to wait before its next request.
+    """
 
     def __init__(self, sentence: str, delay: Duration = 0.0) -> None:
         super().__init__(sentence)
@@ -40,7 +43,7 @@ class NotAccepted(RecoveryError):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What `settle` stores. `duplicate` says that the receiver already had the reply."""
+    """The result of a delivery attempt, for `settle` to store. `duplicate` means the receiver already had the reply."""
 
     delivered: bool
     duplicate: bool = False
@@ -50,38 +53,39 @@ class Outcome:
     delay: float = 0.0
 
     def settled(self) -> dict[str, Any]:
-        """Return the arguments for `settle`."""
+        """Return this outcome as keyword arguments for `Queue.settle`."""
         names = ("delivered", "permanent", "reached", "error")
         return {name: getattr(self, name) for name in names} | ({"delay": self.delay} if self.delay else {})
 
 
 class DeliveryAttempt:
-    """The delivery of a claimed reply: `call` the receiver, then `settle`.
+    """One attempt to deliver a claimed reply. Use `call` or `call_async` first, and then `settle`.
 
-    The `stored_errors` of a receiver become the outcome. Any other is raised, and the lease then expires.
+    If the receiver raises one of `stored_errors`, the error is recorded as the outcome. Any other error propagates, and
+    the reply's lease is left to expire.
     """
 
     outcome: Outcome
-    """Set by `call` and `call_async`."""
+    """The result of the attempt. It is set by `call` or `call_async`."""
 
     def __init__(self, claimed: Delivery, stored_errors: tuple[type[BaseException], ...] = (Exception,)) -> None:
         self._claimed = claimed
         self._stored_errors = stored_errors
 
     def call(self, receiver: Any) -> None:
-        """Give the reply to a receiver."""
+        """Pass the reply to the receiver's `accept` method, and set `outcome`."""
         with self._storing_errors():
             answer = receiver.accept(self._claimed.reply_id, self._claimed.payload)
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     async def call_async(self, receiver: Any) -> None:
-        """Give the reply to a receiver whose `accept` is a coroutine function."""
+        """Pass the reply to a receiver whose `accept` is a coroutine function, and set `outcome`."""
         with self._storing_errors():
             answer = await receiver.accept(self._claimed.reply_id, self._claimed.payload)
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     def settle(self, settle: Callable[..., str]) -> Dispatched:
-        """Store the outcome with a queue's `settle`, and raise what that raises."""
+        """Store the outcome by calling `settle`, which is a queue's `settle` method. Its errors propagate."""
         state = settle(self._claimed, **self.outcome.settled())
         return Dispatched(self._claimed.reply_id, state, self.outcome.duplicate)
 
@@ -94,7 +98,10 @@ class DeliveryAttempt:
 
 
 def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
-    """Return whether `accept` is a coroutine function. Raises Misconfigured for a receiver that cannot be called."""
+    """Validate a receiver, and return whether its `accept` method is a coroutine function.
+
+    Raises Misconfigured if it has no `accept` method, or if that is asynchronous and `may_be_async` is false.
+    """
     accept = getattr(receiver, "accept", None)
     if not callable(accept):
         raise Misconfigured("A receiver needs a method accept(reply_id, payload) that returns a Receipt.")
@@ -105,7 +112,7 @@ def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
 
 
 def outcome_of_answer(answer: object, delivery: Delivery) -> Outcome:
-    """Return the outcome when `accept` has returned. Only the expected receipt confirms a reply."""
+    """Convert the return value of `accept` to an `Outcome`. Only a `Receipt` for this reply counts as delivered."""
     if inspect.isawaitable(answer):
         if inspect.iscoroutine(answer):
             answer.close()
@@ -116,7 +123,7 @@ def outcome_of_answer(answer: object, delivery: Delivery) -> Outcome:
 
 
 def outcome_of_error(error: BaseException) -> Outcome:
-    """Return the outcome when `accept` has raised."""
+    """Convert an exception that the receiver's `accept` raised to an `Outcome`."""
     if isinstance(error, NotAccepted):
         return Outcome(delivered=False, error=printable_error(error), delay=error.delay)
     reached = not isinstance(error, ABSENT)
@@ -126,7 +133,10 @@ def outcome_of_error(error: BaseException) -> Outcome:
 
 
 def printable_error(error: BaseException) -> str:
-    """Return what may be stored of an error. The text of a database's error can contain rows, so it is left out."""
+    """Return a description of an error that is safe to store.
+
+    The message of a database error is omitted, because it can contain row data.
+    """
     name = type(error).__name__
     if any(_is_from_database(cause) for cause in _with_causes(error)):
         return error.default_sentence() if isinstance(error, RecoveryError) else f"{name} from a database"
@@ -134,7 +144,10 @@ def printable_error(error: BaseException) -> str:
 
 
 def _with_causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and everything that it came from: a wrapper often repeats the text."""
+    """Yield an error and, recursively, its causes, its contexts and the members of exception groups.
+
+    All of them have to be checked, because a wrapping exception often repeats the message of its cause.
+    """
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
     while waiting:

@@ -1,4 +1,4 @@
-"""`queue.on(…)`: the methods of the queue in a transaction of the caller, on a connection or a session."""
+"""The implementation of `queue.on(…)`, which runs the queue's methods in the caller's own transaction."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ AsyncBind: TypeAlias = "AsyncConnection | AsyncSession | async_scoped_session[An
 
 
 def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> Methods:
-    """Return the methods in the transaction of a connection or a session, once `check` has accepted it."""
+    """Return the queue's methods bound to the transaction of a connection or session, after running `check` on it."""
     runner = savepoints_of(bind, settings)
     if check is not None:
         check(runner)
@@ -36,7 +36,7 @@ def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> M
 
 
 class CallerCheck:
-    """Compares the database of a caller's connection with that of the queue, once for each engine and search path."""
+    """Validates the connections that are passed to `queue.on`. Results are cached per engine and search path."""
 
     def __init__(self, transactions: Transactions) -> None:
         self._own = transactions
@@ -44,7 +44,11 @@ class CallerCheck:
         self._paths: WeakKeyDictionary[sa.Dialect, set[str]] = WeakKeyDictionary()
 
     def __call__(self, runner: Savepoints) -> None:
-        """Warn if the caller's database is not the queue's. If the queue is not checked yet, check the tables in it."""
+        """Warn if the caller's connection uses a different database than the queue, and check its schema if needed.
+
+        The schema is checked if the queue has not checked its own yet, or if the connection has a new search path that
+        contains the queue's tables. Raises SchemaMismatch if that check fails.
+        """
         if self._own.stand_in is not None:
             return
         dialect = runner.connection.dialect
@@ -53,7 +57,7 @@ class CallerCheck:
         is_new = is_same is None
         if is_new and not (is_same := runner.read(lambda connection: is_same_database(connection, self._own))):
             warn_once(self._explain_other(runner))
-        # A search path for each tenant leads to tables that neither the queue nor an earlier caller has checked.
+        # With a search path per tenant, each new path may refer to tables that have not been checked yet.
         path = "" if runner.settings.tables.schema else runner.caller.search_path
         paths = self._paths.setdefault(dialect, set())
         if path not in paths and (not is_checked or (path and runner.read(partial(_has_tables, runner.settings)))):
@@ -62,7 +66,7 @@ class CallerCheck:
             except SchemaMismatch as error:
                 if not is_same and not is_in_memory(runner.connection.engine.url):
                     raise SchemaMismatch(self._explain_other(runner)) from error.__cause__
-                if runner.read(partial(_has_tables, runner.settings)):  # Then their revision is the problem.
+                if runner.read(partial(_has_tables, runner.settings)):  # The tables exist, but have the wrong revision.
                     raise
                 raise SchemaMismatch(runner.explain_missing() or str(error)) from error.__cause__
         runner.has_tables_elsewhere = is_checked or not is_same
@@ -84,7 +88,7 @@ def _has_tables(settings: Settings, connection: sa.Connection) -> bool:
 
 
 def is_same_database(connection: sa.Connection, transactions: Transactions) -> bool:
-    """Whether a caller's connection leads to the database of a queue."""
+    """Return whether a caller's connection uses the same database as the queue that owns `transactions`."""
     backend = backend_of(connection)
     own = transactions.unchecked()
     if connection.dialect is own.engine.dialect:
@@ -93,7 +97,10 @@ def is_same_database(connection: sa.Connection, transactions: Transactions) -> b
 
 
 class AsyncJoined(AsyncMethods):
-    """The methods in the transaction of an AsyncConnection or AsyncSession. They run in the event loop."""
+    """The queue's methods bound to the transaction of an AsyncConnection or AsyncSession.
+
+    They run in the event loop, not in a thread.
+    """
 
     def __init__(self, bind: Any, open_queue: Callable[[], Awaitable[Any]]) -> None:
         if not is_async(bind):
@@ -113,5 +120,5 @@ class AsyncJoined(AsyncMethods):
 
 
 def is_async(bind: object) -> bool:
-    """Whether this is a connection or a session for asyncio."""
+    """Return whether `bind` is one of SQLAlchemy's asyncio connections or sessions."""
     return is_instance(bind, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession", "async_scoped_session")

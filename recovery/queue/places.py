@@ -1,4 +1,4 @@
-"""Whether two engines or queues use the same database, and the check that keeps a test off the real one."""
+"""Check whether two engines or queues use the same database, for example to stop a test from using the real one."""
 
 from __future__ import annotations
 
@@ -14,18 +14,21 @@ from recovery.storage.urls import without_secrets
 
 
 def engine_in_use(transactions: Transactions) -> sa.Engine:
-    """Return a queue's engine or, while the queue is redirected, the test's."""
+    """Return a queue's engine, or the test engine while `testing.redirect` is active for the queue."""
     return (transactions.stand_in or transactions).engine
 
 
 def is_same_place(engine: sa.Engine, other: sa.Engine) -> bool:
-    """Compare two engines without connecting, since one of them may lead to the real database in a test."""
+    """Return whether two engines point to the same database, judging by their URLs.
+
+    This never connects, because in a test one of the engines may point to the real database.
+    """
     if engine.dialect is other.dialect:
         return True
-    return _place_of(engine.url) == _place_of(other.url) and not is_in_memory(engine.url)
+    return _database_address(engine.url) == _database_address(other.url) and not is_in_memory(engine.url)
 
 
-def _place_of(url: sa.URL) -> tuple[object, ...]:
+def _database_address(url: sa.URL) -> tuple[object, ...]:
     if url.get_backend_name() == "sqlite":
         return (os.path.realpath(url.database or ""),)
     return url.get_backend_name(), url.host, url.port, url.database
@@ -34,7 +37,7 @@ def _place_of(url: sa.URL) -> tuple[object, ...]:
 def default_schemas(first: Transactions, second: Transactions) -> set[str | None]:
     """Return the default schemas of two queues if they share a database, and otherwise an empty set.
 
-    This connects to both, because two URLs can lead to one database.
+    This connects to both queues, because different URLs can refer to the same database.
     """
     backend = backend_of(first.engine)
     if backend is not backend_of(second.engine):
@@ -43,16 +46,16 @@ def default_schemas(first: Transactions, second: Transactions) -> set[str | None
     def compare(connection: sa.Connection, other: sa.Connection) -> set[str | None]:
         if not backend.is_same_database(connection, other.engine, lambda work: work(other)):
             return set()
-        return {sa.inspect(each).default_schema_name for each in (connection, other)}
+        return {sa.inspect(bind).default_schema_name for bind in (connection, other)}
 
     return first.read(lambda connection: second.read(lambda other: compare(connection, other)))
 
 
 def check_test_bind(bind: Any, transactions: Transactions) -> None:
-    """Raise Misconfigured for a connection or a session on any database but that of a test's queue."""
+    """Raise Misconfigured if a connection or session uses a different database than the test's queue."""
     try:
         inner = bind.get_bind() if hasattr(bind, "get_bind") else getattr(bind, "sync_engine", bind)
-    except sa.exc.UnboundExecutionError:  # `on` explains this.
+    except sa.exc.UnboundExecutionError:  # `Queue.on` raises a clearer error for an unbound session.
         return
     test_engine = engine_in_use(transactions)
     if isinstance(inner, sa.Engine | sa.Connection) and not is_same_place(inner.engine, test_engine):

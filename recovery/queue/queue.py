@@ -1,4 +1,4 @@
-"""The queue: every method that callers use. Those of one transaction are in `methods`."""
+"""The `Queue` class, the main entry point of the public API. It inherits most of its methods from `methods.py`."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from recovery.storage.urls import read_url
 
 WAIT_SECONDS_MAX: Final = 31_622_400.0
 POLL_SECONDS: Final = (0.05, 0.5)
-"""How long `wait` sleeps unless it is woken: at first, and at most."""
+"""The initial and the maximum polling interval of `wait`. A notification can end an interval early."""
 
 
 class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
@@ -53,7 +53,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     the call returns. Threads that call `send`, `receive` or `finish` concurrently share a COMMIT.
     """
 
-    # `RemoteQueue` registers itself as a Queue: hence ABCMeta.
+    # ABCMeta lets `RemoteQueue` register itself as a virtual subclass.
 
     def __init__(self, engine: sa.Engine, *, lazy: bool = False, **settings: Unpack[SettingsArguments]) -> None:
         """Use an engine from `open_engine(url)` or `prepare_engine(engine)`. Disposing of it is up to you."""
@@ -129,10 +129,10 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         """
         alarm = Alarm()
         with ExitStack() as stack:
-            for look, pause_seconds in enumerate(pauses(timeout_seconds)):
+            for poll, pause_seconds in enumerate(pauses(timeout_seconds)):
                 if (task := self.runtime.ended_task(task_id, by)) is not None:
                     return task
-                if look == 0 and pause_seconds:
+                if poll == 0 and pause_seconds:
                     stack.enter_context(self.runtime.watch_end(task_id, alarm.wake))
                 alarm.sleep(pause_seconds)
         raise TimeoutError(NOT_ENDED)
@@ -200,22 +200,24 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         for task_id in self._units.read(lambda unit: repository(unit).overdue_ids(), by_index=True):
             try:
                 updated += self._units.write(update)
-            except StatementFailed as error:  # Every other error speaks of the database, not of this row.
+            # Only this error is specific to the row. Any other affects the whole database.
+            except StatementFailed as error:
                 unsettled.append(Unsettled(repository.subject, task_id, type(error.__cause__ or error).__name__))
         return updated
 
 
 def database_runtime(queue: Queue) -> DatabaseRuntime:
-    """Return the runtime of a queue that must have a database. Raises Misconfigured if it calls a service."""
+    """Return a queue's `DatabaseRuntime`. Raises Misconfigured if the queue is connected to a service instead."""
     if not isinstance(queue.runtime, DatabaseRuntime):
         raise Misconfigured(NOT_OFFERED)
     return queue.runtime
 
 
 class PrincipalMethods(Methods):
-    """The methods and the runtime of a queue for a principal whom the service has authenticated.
+    """A queue's methods and runtime, acting on behalf of a principal that the service has authenticated.
 
-    The principal is the sender of all messages, and is the only operator if it `operates`.
+    The principal is the sender of all messages. If `operates` is true it is the only operator, and otherwise there are
+    no operators.
     """
 
     def __init__(self, queue: Queue, principal: str, *, operates: bool = False) -> None:
@@ -234,15 +236,15 @@ NOT_ENDED: Final = "The task has not ended yet. Wait again, or check its status 
 
 
 def wait_until(timeout_seconds: Duration) -> float:
-    """Check the timeout of `wait`, and return its end on the monotonic clock."""
+    """Validate the timeout of `wait`, and return the `time.monotonic()` value at which it expires."""
     return time.monotonic() + checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
 
 
 def pauses(timeout_seconds: Duration) -> Iterator[float]:
-    """Yield how long to pause after each look, until the time is up."""
+    """Yield the number of seconds to sleep after each poll, with exponential backoff, until the timeout expires."""
     until = wait_until(timeout_seconds)
     pause, longest = POLL_SECONDS
     while (left := until - time.monotonic()) > 0:
         yield min(pause, left)
         pause = min(pause * 2, longest)
-    yield 0.0  # Look a last time.
+    yield 0.0  # Poll one last time.

@@ -1,4 +1,4 @@
-"""The receiver's side: it stores each reply once, and applies its effect once."""
+"""The `Receiver` class, which deduplicates replies so that each is stored and takes effect only once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where 688dd75 and 97fd088 had the public repositories. They are defined in `recovery.repositories`."""
+"""Re-exports the public repositories from `recovery.repositories`, at their import path in 0.1.0 and 0.2.0."""
 
 from recovery.repositories import (
     InboxRepository,

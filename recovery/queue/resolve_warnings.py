@@ -1,4 +1,4 @@
-"""What a person should know before giving a task its result, in the command or on the page."""
+"""The warnings that the `resolve` command and the web page show before a person gives a task a result."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from recovery.queue.queue import Queue
 
 
 def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
-    """Say what giving a task its result would leave out, or what the retry that it starts may repeat."""
+    """Return warnings about giving a task a result: steps that would be skipped, or work that a retry may repeat."""
     task = story.task
     if task.reason is None or task.retried_as:
         return []

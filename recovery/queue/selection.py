@@ -1,4 +1,4 @@
-"""Which tasks of a filter are listed, retried, closed or cancelled, by the commands and by the page."""
+"""Select the tasks that the commands and the web page list, retry, close or cancel for a given filter."""
 
 from __future__ import annotations
 
@@ -12,29 +12,33 @@ from recovery.model.states import ASKED, BLOCKED, OPEN, PENDING, RUNNING, SUSPEN
 from recovery.queue.queue import Queue
 
 RETRY_BATCH: Final = 200
-"""A retry copies its payload, which can have a mebibyte."""
+"""The number of tasks to retry per batch. It is small because each retry copies a payload of up to 1 MiB."""
 CANCEL_ORDER: Final = (BLOCKED, SUSPENDED, PENDING, RUNNING, ASKED)
-"""Those that wait come first: the end of a call, or of a key's holder, would let them run."""
+"""The order in which a bulk cancellation goes through the task states.
+
+Blocked and suspended tasks come first. Otherwise, cancelling the task that they are waiting for would let them run.
+"""
 
 
 def found(
     queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True, with_retried: bool = False
 ) -> Iterator[Task]:
-    """Yield all tasks that fit: by default the newest first, and only those that were not retried."""
+    """Yield all tasks that match the filter. By default, the newest come first and retried tasks are omitted."""
     while page := queue.tasks(**wanted.arguments(), newest=newest, after=after):
         yield from (task for task in page if with_retried or task.retried_as is None)
         after = page[-1]
 
 
 def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iterator[Task]:
-    """Yield the tasks of a list, the newest first."""
+    """Yield the tasks to show in a task list, newest first."""
     return found(queue, wanted, after, with_retried=lists_retried(wanted))
 
 
 def lists_retried(wanted: TaskFilter) -> bool:
-    """The list of a period is a record, so it has the tasks that were retried.
+    """Return whether a task list with this filter should include tasks that have been retried.
 
-    A state without an end of the period asks what is left to do, as in `--state failed --since 1h`.
+    A list for a time range serves as a history, so it includes them. The exception is a filter with a state and no end
+    time, such as `--state failed --since 1h`, where the user wants to see what still needs action.
     """
     has_start = (wanted.since, wanted.ended_since) != (None, None)
     has_end = (wanted.until, wanted.ended_until) != (None, None)
@@ -42,13 +46,19 @@ def lists_retried(wanted: TaskFilter) -> bool:
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
-    """Yield the tasks to retry or to close: not those that are closed, nor calls, which go with their callers."""
+    """Yield the matching tasks for a bulk retry or close.
+
+    Tasks that are already retried or closed are skipped. So are calls, which are retried together with their callers.
+    """
     tasks = found(queue, wanted, after, newest=newest)
     return (task for task in tasks if task.caller is None and task.resolved_at is None)
 
 
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
-    """Yield the tasks that fit, except for their own calls. A filter without a state means all open ones."""
+    """Yield the matching tasks for a bulk cancellation. A filter without a state matches all open tasks.
+
+    Calls are skipped if their caller also matches, because cancelling the caller cancels them.
+    """
     callers = set()
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:
         for task in found(queue, replace(wanted, state=state), newest=state != SUSPENDED):

@@ -1,4 +1,4 @@
-"""What a caller can be woken for, and alarms to sleep on until then."""
+"""Wake a waiting thread or coroutine when a task or reply becomes claimable, or when a task ends."""
 
 from __future__ import annotations
 
@@ -23,39 +23,46 @@ from recovery.storage.watcher import Outlook, WakeDelay, Watch, watching
 Wake: TypeAlias = Callable[[], object]
 Watching: TypeAlias = AbstractContextManager[None]
 CANCELLATIONS: ContextVar[Sequence[BaseException]] = ContextVar("cancellations", default=())
-"""In a thread of an AsyncQueue, this gets an item when the caller is cancelled, so that a long wait can end."""
+"""A list to which `AsyncQueue` appends the CancelledError if the awaiting coroutine is cancelled.
+
+Code that runs in the queue's thread pool checks it in order to end a long wait early.
+"""
 
 
 class Watches:
-    """Contexts in which a background thread calls `wake`. It may call too often, and after an outage too late.
+    """Creates context managers in which a background thread calls a `wake` callback when the database changes.
 
-    With a `ManualClock` they do nothing.
+    The callback may be called spuriously, and may be called late after an outage. With a `ManualClock`, it is never
+    called.
     """
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
         self._transactions = transactions
         self._settings = settings
         self._watch = partial(Watch, transactions.engine)
-        # Not bound methods: a reference cycle would keep the connections of a dropped queue open.
-        self._of_queues = partial(_look, transactions, settings, ReadinessRepository.of_queues)
-        self._of_recipients = partial(_look, transactions, settings, ReadinessRepository.of_recipients)
-        self._of_tasks = partial(_look, transactions, settings, ReadinessRepository.of_tasks)
+        # Avoid bound methods here: the reference cycle would keep a discarded queue's connections open.
+        self._of_queues = partial(_read_readiness, transactions, settings, ReadinessRepository.of_queues)
+        self._of_recipients = partial(_read_readiness, transactions, settings, ReadinessRepository.of_recipients)
+        self._of_tasks = partial(_read_readiness, transactions, settings, ReadinessRepository.of_tasks)
 
     def tasks(
         self, queues: Sequence[str], wake: Wake, *, competes: bool = False, delay: WakeDelay | None = None
     ) -> Watching:
-        """Wake when a task is claimable. Of many callers that compete, and leave with a task, only a few are woken."""
+        """Return a context manager that calls `wake` when one of these queues has a claimable task.
+
+        Set `competes` if the caller stops watching once it gets a task. Only a few such callers are woken at a time.
+        """
         watch = partial(self._watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes, delay=delay)
         return self._watching([watch(topics.of_queue(name), key=name) for name in queues])
 
     def replies(self, recipients: Sequence[str] | None, wake: Wake) -> Watching:
-        """Wake when `claim_reply` would return a reply."""
+        """Return a context manager that calls `wake` when `claim_reply` would return a reply for these recipients."""
         default = [self._settings.principal or ANY_RECIPIENT]
         names = default if recipients is None else recipients and checked_names(recipients, "recipients")
         return self._watching([self._watch(topics.OUTBOX, self._of_recipients, name, wake) for name in names])
 
     def end(self, task_id: str, wake: Wake) -> Watching:
-        """Wake when a task, or its latest retry, has ended."""
+        """Return a context manager that calls `wake` when a task, or its latest retry, has ended."""
         return self._watching([self._watch(topics.OUTBOX, self._of_tasks, task_id, wake)])
 
     def claimable(self, queues: Sequence[str]) -> list[str]:
@@ -66,7 +73,7 @@ class Watches:
         return watching(self._transactions.engine, watches) if self._settings.clock is None else nullcontext()
 
 
-def _look(
+def _read_readiness(
     transactions: Transactions,
     settings: Settings,
     method: Callable[[ReadinessRepository, Collection[str]], dict[str, Outlook]],
@@ -83,18 +90,18 @@ def _look(
 
 
 class Alarm:
-    """Lets a thread sleep until it is woken. Unlike an Event, it is safe with signal handlers."""
+    """Lets a thread sleep until it is woken. Unlike `threading.Event`, it is safe to use from a signal handler."""
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[None] = SimpleQueue()
 
     def wake(self) -> None:
-        """End the current sleep, or else the next one."""
+        """Interrupt the current sleep. If the thread is not sleeping, its next sleep returns immediately."""
         if self._calls.empty():
             self._calls.put(None)
 
     def sleep(self, seconds: float) -> bool:
-        """Sleep for at most this time. Return whether `wake` has ended it."""
+        """Sleep until `wake` is called or `seconds` have passed. Return True if `wake` was called."""
         try:
             self._calls.get(timeout=seconds)
         except Empty:
@@ -103,19 +110,19 @@ class Alarm:
 
 
 class AsyncAlarm:
-    """The same for a coroutine."""
+    """Lets a coroutine sleep until it is woken. This is the asyncio version of `Alarm`."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._woken = asyncio.Event()
 
     def wake(self) -> None:
-        """End the current sleep, or else the next one. Any thread may call this."""
+        """Interrupt the current sleep, or the next one if none is in progress. This is thread-safe."""
         if not self._woken.is_set():
             self._loop.call_soon_threadsafe(self._woken.set)
 
     async def sleep(self, seconds: float) -> None:
-        """Sleep for at most this time."""
+        """Sleep until `wake` is called or `seconds` have passed."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._woken.wait()

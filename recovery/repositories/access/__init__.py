@@ -1,1 +1,1 @@
-"""Tokens, rates and webhooks."""
+"""Repositories for the service's access tokens, webhooks and rate limits."""

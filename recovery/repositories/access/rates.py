@@ -1,4 +1,8 @@
-"""The rate of a token or a webhook: a leaky bucket in its row, which all services of a database share."""
+"""Rate limits for tokens and webhooks.
+
+Each limit is a leaky bucket. Its state is stored in the token's or webhook's row, so all services that use the same
+database share it.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +18,31 @@ from recovery.storage.clock import NOW
 
 
 class RateRow(Row):
-    """How many messages counted against a rate, and when."""
+    """The state of a leaky bucket: its level in messages, and the time at which that was last updated."""
 
     rate_used: float | None
     rate_used_at: float | None
 
 
 class RateRepository(Repository):
-    """For tables with the columns `rate_used` and `rate_used_at`."""
+    """Enforces rate limits on the rows of any table that has the columns `rate_used` and `rate_used_at`."""
 
-    def use(self, table: sa.Table, is_it: sa.ColumnElement[bool], rate: str, count: int) -> None:
-        """Count messages. Raises RateLimited, or InvalidEnvelope for so many that waiting would not help."""
+    def use(self, table: sa.Table, condition: sa.ColumnElement[bool], rate: str, count: int) -> None:
+        """Count `count` messages against the rate limit of the row that `condition` selects.
+
+        Raises RateLimited if the sender has to wait, and InvalidEnvelope if `count` alone exceeds the limit.
+        """
         allowed, seconds = parse_rate(rate)
         if count > allowed:
             sentence = f"The rate is {rate}, so at most {allowed} messages can be sent at once. Send smaller batches."
             raise InvalidEnvelope(sentence, field="rate", limit=allowed)
-        bucket = sa.select(table.c.rate_used, table.c.rate_used_at).where(is_it)
+        bucket = sa.select(table.c.rate_used, table.c.rate_used_at).where(condition)
         row = self.fetch_first(RateRow, bucket.with_for_update())
         now = self.execute(sa.select(NOW)).scalar_one()
         used: float = count
         if row is not None and row.rate_used is not None and row.rate_used_at is not None:
-            # With `abs`, a clock that was set back does not stop the sender until it has caught up.
+            # Without `abs`, setting the clock back would block the sender until the clock caught up.
             used += max(0.0, row.rate_used - abs(now - row.rate_used_at) * allowed / seconds)
         if (wait_seconds := round((used - allowed) * seconds / allowed, 9)) > 0:
             raise RateLimited(rate, math.ceil(wait_seconds))
-        self.execute(sa.update(table).where(is_it).values(rate_used=used, rate_used_at=now))
+        self.execute(sa.update(table).where(condition).values(rate_used=used, rate_used_at=now))

@@ -1,4 +1,4 @@
-"""The tokens of the service. Each is shown once, and only its hash is stored."""
+"""Store the service's access tokens. Only a token's hash is stored, so the token can be shown only once."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from recovery.repositories.rows import Row
 from recovery.storage.clock import NOW, NOW_ONCE
 
 NAME_BYTES_MAX = 60
-"""The names of a principal and of its worker stand together in a claim."""
+"""The maximum length of a token's name. A claim's `owner` must have room for both this name and the worker's."""
 SECONDS_MAX = 3_162_240_000.0
 ID_CHARACTERS = 8
-"""How much of its hash names a token."""
+"""The number of leading characters of a token's hash that form its id."""
 
 
 class TokenRow(Row):
-    """A token. `rights` is a JSON object."""
+    """A stored token. `rights` contains its permissions as a JSON object."""
 
     token_hash: str
     name: str
@@ -49,7 +49,7 @@ class TokenRepository(Repository):
         answers: bool = False,
         rate: str | None = None,
     ) -> str:
-        """Return a new token."""
+        """Generate a token with the given permissions, store its hash, and return the token."""
         if "/" in checked_text(name, "name") or len(name.encode()) > NAME_BYTES_MAX:
             raise InvalidEnvelope(
                 f"name must have at most {NAME_BYTES_MAX} bytes, and no slash.", field="name", limit=NAME_BYTES_MAX
@@ -76,40 +76,43 @@ class TokenRepository(Repository):
         return token
 
     def _check_name_is_free(self, name: str) -> None:
-        """With a webhook's name, a token could read its tasks, and take the ids of its deliveries."""
+        """Raise InvalidEnvelope if a webhook already has this name.
+
+        A token with the same name could read the webhook's tasks, and use up the message ids of its deliveries.
+        """
         self.backend.lock_principals(self.connection)
-        taken = self.tables.webhooks.c.name
-        if self.execute(sa.select(taken).where(taken == name)).first():
+        webhook_name = self.tables.webhooks.c.name
+        if self.execute(sa.select(webhook_name).where(webhook_name == name)).first():
             raise InvalidEnvelope(f"A webhook has the name {name!r}. Give the token another name.", field="name")
 
     def use_rate(self, access: Access, count: int) -> None:
-        """Count messages against the rate of a token that has one."""
+        """Count messages against a token's rate limit. The token must have a rate limit."""
         assert access.rate is not None
         tokens = self.tables.tokens
-        is_it = (tokens.c.name == access.name) & tokens.c.token_hash.startswith(access.token_id)
-        RateRepository(self.unit).use(tokens, is_it, access.rate, count)
+        is_token = (tokens.c.name == access.name) & tokens.c.token_hash.startswith(access.token_id)
+        RateRepository(self.unit).use(tokens, is_token, access.rate, count)
 
     def find(self, token: str) -> Access | None:
-        """Return what a token allows, or None if it is unknown, revoked or expired."""
+        """Return a token's permissions, or None if it is unknown, revoked or expired."""
         if not is_text_key(token):
             return None
         tokens = self.tables.tokens
-        is_it = tokens.c.token_hash == content_hash(token)
-        row = self.fetch_first(TokenRow, sa.select(tokens).where(is_it, self._is_valid()))
+        is_token = tokens.c.token_hash == content_hash(token)
+        row = self.fetch_first(TokenRow, sa.select(tokens).where(is_token, self._is_valid()))
         return None if row is None else _access(row)
 
     def all(self) -> list[Access]:
-        """Return what all valid tokens allow, by name."""
+        """Return the permissions of all valid tokens, sorted by name."""
         tokens = self.tables.tokens
         order = (tokens.c.name, tokens.c.created_at, *tokens.primary_key)
         valid = sa.select(tokens).where(self._is_valid()).order_by(*order)
         return [_access(row) for row in self.fetch(TokenRow, valid)]
 
     def revoke(self, name: str) -> int:
-        """Delete the tokens of a name, or the one with this id, and return their number."""
+        """Delete all tokens whose name or id equals `name`, and return how many were deleted."""
         tokens = self.tables.tokens
-        is_it = sa.func.substr(tokens.c.token_hash, 1, ID_CHARACTERS) == checked_text(name, "name")
-        return self.execute(sa.delete(tokens).where((tokens.c.name == name) | is_it)).rowcount
+        has_id = sa.func.substr(tokens.c.token_hash, 1, ID_CHARACTERS) == checked_text(name, "name")
+        return self.execute(sa.delete(tokens).where((tokens.c.name == name) | has_id)).rowcount
 
     def _is_valid(self) -> sa.ColumnElement[bool]:
         expires_at = self.tables.tokens.c.expires_at

@@ -1,4 +1,4 @@
-"""The webhooks of the service, the deliveries that they have stored, and those that they have refused."""
+"""Store the service's webhooks, the deliveries that they accept, and a record of the deliveries that they refuse."""
 
 from __future__ import annotations
 
@@ -36,33 +36,40 @@ from recovery.storage.clock import NOW, NOW_ONCE
 
 OPTIONS: Final = ("kind", "to", "events", "fields", "prompt", "rate", "title")
 BINDING_OPTIONS: Final = ("key", "emit")
-"""Options that no service may ignore. Each that is set is added to the stored kind, as in `github+key`.
+"""The webhook options that an older service must not silently ignore.
 
-Every release ignores an option that it does not know, but stores no delivery for a kind that it does not know.
+Every release ignores unknown options, but stores no deliveries for a webhook of an unknown kind. So if one of these
+options is set, its name is appended to the stored kind, as in `github+key`.
 """
 REFUSAL_SECONDS: Final = 259_200.0
-"""3 days: GitHub can redeliver for that long."""
+"""The retention period for refused deliveries. It is 3 days, which is how long GitHub allows redelivery."""
 REFUSALS_MAX: Final = 1_000
-"""How many are kept for a webhook, so that a flood beyond its rate cannot fill the database."""
+"""The maximum number of refusals stored per webhook, so that a flood of deliveries cannot fill the database."""
 REPLAYS_SHARE: Final = 0.5
-"""Whoever replays deliveries must not crowd out the refusals of others."""
+"""The fraction of `REFUSALS_MAX` above which suspected replays are no longer recorded.
+
+This stops an attacker who replays deliveries from crowding out other refusals.
+"""
 
 
 class WebhookRow(Row):
-    """A webhook. `options` is a JSON object."""
+    """A stored webhook, without its secret. `options` is a JSON object."""
 
     name: str
     options: str
 
 
 class SecretWebhookRow(WebhookRow):
-    """The same with its secret."""
+    """A stored webhook, including its secret."""
 
     secret: str
 
 
 class WebhookRepository(Repository):
-    """Whatever concerns the deliveries of a webhook first locks its row."""
+    """Manages webhooks and their deliveries.
+
+    Every method that stores a delivery or a refusal locks the webhook's row first.
+    """
 
     def create(self, webhook: Webhook, *, replaces: bool) -> Webhook:
         """Store a webhook, and return it with its secret."""
@@ -82,38 +89,41 @@ class WebhookRepository(Repository):
         return webhook
 
     def find(self, name: str) -> Webhook | None:
-        """Return a webhook with its secret."""
+        """Return the webhook with this name, including its secret, or None if there is none."""
         webhooks = self.tables.webhooks
         row = self.fetch_first(SecretWebhookRow, sa.select(webhooks).where(webhooks.c.name == name))
         return None if row is None else _webhook(row, secret=row.secret)
 
     def all(self) -> list[Webhook]:
-        """Return all webhooks by name, with their refusals and without their secrets."""
+        """Return all webhooks sorted by name, with their recent refusals but without their secrets."""
         webhooks = self.tables.webhooks
         refusals = self.refusals()
         rows = self.fetch(WebhookRow, sa.select(webhooks.c.name, webhooks.c.options).order_by(webhooks.c.name))
         return [_webhook(row, refused=tuple(refusals.get(row.name, ()))) for row in rows]
 
     def remove(self, name: str) -> bool:
-        """Delete a webhook with its refusals, and say whether there was one."""
+        """Delete a webhook and its recorded refusals. Return whether the webhook existed."""
         existed = self._lock(checked_text(name, "name"))
         for table in (self.tables.webhooks, self.tables.webhook_refusals):
             self.execute(sa.delete(table).where(table.c.name == name))
         return existed
 
     def receive(self, webhook: Webhook, event: Event) -> Ack:
-        """Store a delivery as a task or an event. A duplicate uses none of the rate, or replays could use it up."""
+        """Store a webhook delivery as a task or an event.
+
+        Duplicates do not count against the rate limit, so that replayed deliveries cannot exhaust it.
+        """
         if not self._lock(webhook.name):
             raise Unauthorized("This webhook was removed.")
         digest = content_hash(f"{webhook.name}/{event.digest}")
-        if (first := self._stored_under(digest)) is None:
+        if (first := self._id_by_digest(digest)) is None:
             ack = self._store_task(webhook, event, digest) if webhook.emit is None else self._emit(webhook, event)
         else:
             ack = Ack(STORED, first, duplicate=True)
         if first in (None, task_id(webhook.name, event.delivery_id)):
             refusals = self.tables.webhook_refusals
-            is_it = (refusals.c.name == webhook.name) & (refusals.c.delivery_id == event.delivery_id)
-            self.execute(sa.delete(refusals).where(is_it))
+            is_delivery = (refusals.c.name == webhook.name) & (refusals.c.delivery_id == event.delivery_id)
+            self.execute(sa.delete(refusals).where(is_delivery))
         else:
             reason = (
                 f"Its body equals that of task {ack.task_id[:12]}, so it counts as a replay. "
@@ -135,7 +145,11 @@ class WebhookRepository(Repository):
         return ack
 
     def _emit(self, webhook: Webhook, event: Event) -> Ack:
-        """The name alone marks a duplicate. Refusing other content would only make the sender repeat it."""
+        """Store a webhook delivery as an event.
+
+        If an event with the same name exists, the delivery counts as a duplicate even if its content differs. Refusing
+        it would only make the sender retry it.
+        """
         assert webhook.emit is not None
         name = text_key_of(webhook.emit, event.body, "emit")
         message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
@@ -144,7 +158,7 @@ class WebhookRepository(Repository):
         except PayloadCollision:
             return Ack(STORED, message.task_id, duplicate=True)
         if not ack.duplicate:
-            self._use_rate(webhook)  # If it is used up, the event is rolled back.
+            self._use_rate(webhook)  # If the rate limit is exceeded, the event is rolled back.
             self._store_digest(_emitter_digest(webhook.name, event.delivery_id), ack.task_id)
         return ack
 
@@ -159,21 +173,25 @@ class WebhookRepository(Repository):
         row = {"number": number, "digest": digest, "task_id": stored_id}
         self.replace_row(self.tables.webhook_digests, "number", row)
 
-    def _stored_under(self, digest: str) -> str | None:
-        """Return the id of the task or event that has this digest."""
+    def _id_by_digest(self, digest: str) -> str | None:
+        """Return the id of the task or event that was stored for the delivery with this digest, or None."""
         digests = self.tables.webhook_digests
         inbox = self.tables.inbox
         stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
         return self.execute(stored.where(digests.c.digest == digest)).scalar()
 
     def _is_stored(self, name: str, delivery_id: str) -> bool:
-        """Whether the delivery of this id has become a task or an event."""
+        """Return whether the delivery with this id was already stored as a task or an event."""
         inbox = self.tables.inbox
         task = self.execute(sa.select(inbox.c.number).where(inbox.c.task_id == task_id(name, delivery_id))).first()
-        return task is not None or self._stored_under(_emitter_digest(name, delivery_id)) is not None
+        return task is not None or self._id_by_digest(_emitter_digest(name, delivery_id)) is not None
 
     def note_refusal(self, name: str, delivery_id: str, reason: str, *, unless_stored: bool, share: float = 1) -> None:
-        """Record that a signed delivery was refused, unless this share of REFUSALS_MAX is in use."""
+        """Record that a correctly signed delivery was refused.
+
+        Nothing is recorded if the webhook already has `share * REFUSALS_MAX` refusals or, with `unless_stored`, if the
+        delivery was stored earlier.
+        """
         refusals = self.tables.webhook_refusals
         delivery_id = safe_text(delivery_id, KEY_BYTES_MAX)
         if not self._lock(name) or (unless_stored and self._is_stored(name, delivery_id)):
@@ -185,14 +203,20 @@ class WebhookRepository(Repository):
             self.execute(sa.insert(refusals).values(row))
 
     def note_possible_replay(self, name: str, delivery_id: str, reason: str) -> None:
-        """Record a refusal, unless the delivery is stored or has a record: a replay neither changes nor renews one."""
+        """Record the refusal of a delivery that may be a replay, unless it was already stored or recorded as refused.
+
+        A replay must not change an existing record or extend its lifetime.
+        """
         refusals = self.tables.webhook_refusals
-        is_it = (refusals.c.name == name) & (refusals.c.delivery_id == safe_text(delivery_id, KEY_BYTES_MAX))
-        if self._lock(name) and not self.execute(sa.select(refusals.c.name).where(is_it, self._is_recent())).first():
+        is_delivery = (refusals.c.name == name) & (refusals.c.delivery_id == safe_text(delivery_id, KEY_BYTES_MAX))
+        if (
+            self._lock(name)
+            and not self.execute(sa.select(refusals.c.name).where(is_delivery, self._is_recent())).first()
+        ):
             self.note_refusal(name, delivery_id, reason, unless_stored=True, share=REPLAYS_SHARE)
 
     def refusals(self) -> dict[str, list[RefusedDelivery]]:
-        """Return the recent refusals of each webhook that has some, the newest first."""
+        """Return the recently refused deliveries, newest first, grouped by webhook name."""
         refusals = self.tables.webhook_refusals
         order = (refusals.c.name, refusals.c.refused_at.desc(), refusals.c.delivery_id)
         by_name: dict[str, list[RefusedDelivery]] = {}
@@ -209,7 +233,10 @@ class WebhookRepository(Repository):
 
 
 def _emitter_digest(name: str, delivery_id: str) -> str:
-    """Return the digest of a delivery that became an event. Unlike a task, an event does not have the delivery's id."""
+    """Return the digest that records that a delivery was stored as an event.
+
+    It is needed because an event's id, unlike a task's, is not derived from the delivery id.
+    """
     return content_hash(f"{name}/emitted/{delivery_id}")
 
 

@@ -1,6 +1,7 @@
-"""What runs have cost, and whether the budget of their request is spent (section 16 of the contract).
+"""Record the costs of runs, and check them against their request's budget (section 16 of the contract).
 
-The budget is a column of the request's first task. Costs are rows of their own, so that reporting one locks no task.
+The budget is stored on the request's first task. Costs have their own table, so that reporting a cost does not lock a
+task.
 """
 
 from __future__ import annotations
@@ -19,20 +20,23 @@ from recovery.storage.schema import Tables
 
 
 class RequestRow(NumberedRow):
-    """The root and the budget of a task's request."""
+    """A task's number, with the root task number and the budget of the request that it belongs to."""
 
     root: int
     budget_usd: float | None
 
 
 class BudgetRepository(Repository):
-    """Stores and adds up costs. A request is named by the number of its first task, its root."""
+    """Stores and sums costs. Requests are identified by `root`, the number of their first task."""
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:
-        """Store what runs have cost, also if their claims have ended. A repeat changes nothing, and no cost falls."""
+        """Store the costs of runs, even if their claims are no longer valid.
+
+        This is idempotent. If a run is reported more than once, the highest cost is kept.
+        """
         table = self.tables.costs
         insert = self.backend.insert_new(self.tables.costs, "root", "run")
-        for cost in sorted(costs, key=lambda cost: cost.run):  # In one order, so that two reports never deadlock.
+        for cost in sorted(costs, key=lambda cost: cost.run):  # A fixed order prevents deadlocks between reports.
             claim = cost.claim
             task = self.execute(_claimed_task(self.tables), task_id=claim.task_id, owner=claim.owner).first()
             if task is None:
@@ -40,15 +44,17 @@ class BudgetRepository(Repository):
             row = {"root": task.root, "run": cost.run, "number": task.number, "task_id": claim.task_id, "usd": cost.usd}
             is_new = self.connection.execute(insert.returning(table.c.number), row).first() is not None
             if not is_new and cost.usd is not None:
-                self.connection.execute(_raise_cost(table), {"of_root": task.root, "of_run": cost.run, "to": cost.usd})
+                self.connection.execute(
+                    _increase_cost(table), {"of_root": task.root, "of_run": cost.run, "to": cost.usd}
+                )
 
     def requests_of(self, numbers: Sequence[int]) -> list[RequestRow]:
-        """Return the request of each of these tasks."""
+        """Return the request's root and budget for each of the given task numbers."""
         requests = _requests(self.tables, is_one=len(numbers) == 1)
         return self.fetch(RequestRow, requests, **among_parameter("numbers", numbers))
 
     def of_requests(self, budgets: Mapping[int, float | None]) -> dict[int, RequestCost]:
-        """Return the cost of each request, given its budget."""
+        """Return the total cost of each request. `budgets` maps each request's root to its budget."""
         if not budgets:
             return {}
         sums = self.execute(_sums(self.tables, is_one=len(budgets) == 1), **among_parameter("roots", list(budgets)))
@@ -56,23 +62,26 @@ class BudgetRepository(Repository):
         return {root: RequestCost(*costs.get(root, (None, 0)), budget_usd) for root, budget_usd in budgets.items()}
 
     def spent_reasons(self, budgets: Mapping[int, float | None]) -> dict[int, str]:
-        """Return why tasks fail, for each of these requests that has spent its budget."""
+        """Return a failure reason for each request that has spent its budget, keyed by the request's root."""
         return {root: cost.spent_reason() for root, cost in self.of_requests(budgets).items() if cost.is_spent}
 
     def set_budget(self, roots: Sequence[int], budget_usd: float) -> None:
-        """Give requests a new budget."""
+        """Replace the budget of the given requests."""
         tasks = self.tables.tasks
-        for root in sorted(set(roots), reverse=True):  # The order in which callers are locked.
+        for root in sorted(set(roots), reverse=True):  # Use the same lock order as for callers.
             self.execute(sa.update(tasks).where(tasks.c.number == root).values(budget_usd=budget_usd))
 
 
 def rounded(usd: float | None) -> float | None:
-    """Return a sum without the errors of floating point."""
+    """Round a sum of costs to remove floating-point error."""
     return None if usd is None else round(float(usd), DIGITS)
 
 
 def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
-    """Select the budget of a task's request, in a query of the inbox. `own` is the task's own column."""
+    """Return a column with the budget of a task's request, for use in a query on the inbox table.
+
+    `own` is the task's own budget column, which is used if the task is the root of its request.
+    """
     root = tables.inbox.c.root
     first = tables.tasks.alias("first_task")
     of_root = sa.select(first.c.budget_usd).where(first.c.number == root).scalar_subquery()
@@ -80,13 +89,13 @@ def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
 
 
 def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
-    """Select what the runs of a task have cost, in a query of the inbox."""
+    """Return columns with a task's total cost and its number of runs of unknown cost, for a query on the inbox."""
     costs = tables.costs
     inbox = tables.inbox
-    is_its = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)
+    is_same_task = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)
     return [
-        sa.select(sa.func.sum(costs.c.usd)).where(*is_its).label("cost_usd"),
-        sa.select(sa.func.count()).where(*is_its, costs.c.usd.is_(None)).label("unknown_cost_runs"),
+        sa.select(sa.func.sum(costs.c.usd)).where(*is_same_task).label("cost_usd"),
+        sa.select(sa.func.count()).where(*is_same_task, costs.c.usd.is_(None)).label("unknown_cost_runs"),
     ]
 
 
@@ -103,23 +112,26 @@ def _requests(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
 
 @cache
 def _claimed_task(tables: Tables) -> sa.Select[Any]:
-    """Select the task `:task_id` if `:owner` has ever claimed it. A claim can be guessed."""
+    """Select the task `:task_id`, but only if `:owner` has claimed it at some point.
+
+    The owner is checked because a client could forge a claim for somebody else's task.
+    """
     inbox = tables.inbox
     tasks = tables.tasks
     journal = tables.journal
     owner = sa.bindparam("owner", type_=sa.Text)
     last = sa.select(tasks.c.owner).where(tasks.c.number == inbox.c.number).scalar_subquery()
-    is_its = (journal.c.number == inbox.c.number, journal.c.subject == TASK, journal.c.owner == owner)
-    earlier = sa.select(journal.c.owner).where(*is_its).limit(1).scalar_subquery()
+    is_owners_claim = (journal.c.number == inbox.c.number, journal.c.subject == TASK, journal.c.owner == owner)
+    earlier = sa.select(journal.c.owner).where(*is_owners_claim).limit(1).scalar_subquery()
     task = sa.select(inbox.c.number, sa.func.coalesce(inbox.c.root, inbox.c.number).label("root"))
     return task.where(inbox.c.task_id == sa.bindparam("task_id"), (last == owner) | earlier.is_not(None))
 
 
 @cache
-def _raise_cost(costs: sa.Table) -> sa.Update:
+def _increase_cost(costs: sa.Table) -> sa.Update:
     usd = sa.bindparam("to", type_=sa.Double)
-    is_its = (costs.c.root == sa.bindparam("of_root"), costs.c.run == sa.bindparam("of_run"))
-    return sa.update(costs).where(*is_its, costs.c.usd.is_(None) | (costs.c.usd < usd)).values(usd=usd)
+    is_same_run = (costs.c.root == sa.bindparam("of_root"), costs.c.run == sa.bindparam("of_run"))
+    return sa.update(costs).where(*is_same_run, costs.c.usd.is_(None) | (costs.c.usd < usd)).values(usd=usd)
 
 
 @cache

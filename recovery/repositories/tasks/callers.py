@@ -1,6 +1,7 @@
-"""Suspended tasks and their open calls.
+"""Lock and wake callers, which are tasks that are suspended until their calls end.
 
-A call has a higher number than its caller, and is locked first. Several callers are locked by falling number.
+To avoid deadlocks, tasks are locked in descending order of their numbers. A call has a higher number than its caller,
+so it is locked first.
 """
 
 from __future__ import annotations
@@ -21,30 +22,34 @@ from recovery.storage.schema import in_state
 
 
 class CallerRepository(Repository):
-    """Wakes callers, and finds what the sweep has to mend."""
+    """Wakes suspended callers, and finds the inconsistent callers and calls that the sweep repairs."""
 
     def wake(self, numbers: Collection[int]) -> None:
-        """Make those of these tasks pending that are suspended, and have no open call."""
+        """Set each of the given tasks to pending if it is suspended and has no open calls."""
         if suspended := [row.number for row in self.lock_open(numbers)]:
-            # A statement of its own, after the lock: of two calls that end together, the second sees the first.
+            # Check for open calls in a separate statement, after taking the lock. If two calls end concurrently, the
+            # second transaction then sees that the first call has ended.
             wake = _wake(self.tables.tasks, is_one=len(suspended) == 1)
             for queue in set(self.execute(wake, **among_parameter("numbers", suspended)).scalars()):
                 self.unit.announce(topics.of_queue(queue))
 
     def wake_deferred(self) -> None:
-        """Wake the callers that the unit has collected, all at once."""
+        """Wake all callers in `unit.callers_to_wake` in one batch, and clear that set."""
         self.wake(self.unit.callers_to_wake)
         self.unit.callers_to_wake.clear()
 
     def lock_open(self, numbers: Collection[int]) -> list[TaskRow]:
-        """Lock those of these tasks that are open. One that has ended may be locked by a retry that wants its calls."""
+        """Lock and return the given tasks, skipping any that have ended.
+
+        Waiting for an ended task could deadlock, because a retry may hold its lock while waiting to lock its calls.
+        """
         if not numbers:
             return []
         lock = _lock_open(self.tables.tasks, is_one=len(numbers) == 1)
         return self.fetch(TaskRow, lock, **among_parameter("numbers", list(numbers)))
 
     def open_calls(self, callers: Sequence[int]) -> Sequence[int]:
-        """Return the numbers of the open calls of these tasks."""
+        """Return the task numbers of all open calls that the given tasks made."""
         calls = _open_calls(self.tables.tasks, is_one=len(callers) == 1)
         return self.execute(calls, **among_parameter("numbers", callers)).scalars().all()
 
@@ -59,8 +64,8 @@ class CallerRepository(Repository):
     def suspended_without_calls(self) -> Sequence[int]:
         """Return the numbers of the suspended tasks that have no open call."""
         tasks = self.tables.tasks
-        forgotten = sa.select(tasks.c.number).where(in_state(tasks, states.SUSPENDED), _has_no_open_call(tasks))
-        return self.execute(forgotten).scalars().all()
+        stuck = sa.select(tasks.c.number).where(in_state(tasks, states.SUSPENDED), _has_no_open_call(tasks))
+        return self.execute(stuck).scalars().all()
 
 
 def _is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
@@ -68,7 +73,10 @@ def _is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
 
 
 def _has_no_open_call(tasks: sa.Table) -> sa.ColumnElement[bool]:
-    """NOT EXISTS could become a join that reads all open calls."""
+    """Return a condition that is true if a task has no open calls.
+
+    It avoids NOT EXISTS, which the planner could turn into a join that reads all open calls.
+    """
     call = tasks.alias("open_call")
     first = sa.select(call.c.caller).where(_is_open_call(call), call.c.caller == tasks.c.number)
     return first.limit(sa.literal_column("1")).scalar_subquery().is_(None)
@@ -88,6 +96,7 @@ def _lock_open(tasks: sa.Table, *, is_one: bool) -> sa.Select[Any]:
 
 @cache
 def _wake(tasks: sa.Table, *, is_one: bool) -> sa.Executable:
-    is_suspended = tasks.c.state.concat("") == states.SUSPENDED  # An expression keeps the planners off its index.
+    # `concat` stops the planner from using the state index.
+    is_suspended = tasks.c.state.concat("") == states.SUSPENDED
     wanted = (is_among(tasks.c.number, "numbers", is_one=is_one), is_suspended, _has_no_open_call(tasks))
     return sa.update(tasks).where(*wanted).values(state=states.PENDING, available_at=NOW_ONCE).returning(tasks.c.queue)

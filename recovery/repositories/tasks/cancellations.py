@@ -1,4 +1,4 @@
-"""Cancel a task, its open calls, or its whole part of the chain."""
+"""Cancel a task, its open calls, or all of its descendants."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.repositories.unit import Unit
 
 CALLERS_MAX: Final = 100
-"""Of one transaction."""
+"""The maximum number of callers whose calls are cancelled in one transaction."""
 
 
 class DescendantRow(NumberedRow):
-    """A task of a chain."""
+    """A task in a chain, with the columns needed to find the descendants of a task."""
 
     parent: int | None
     task_id: str
@@ -32,7 +32,7 @@ class DescendantRow(NumberedRow):
 
 
 def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
-    """Cancel the open calls of tasks that have ended, and theirs."""
+    """Recursively cancel the open calls of tasks that have ended, using one transaction per batch."""
 
     def cancel(unit: Unit) -> list[int]:
         return CancellationRepository(unit).cancel_calls(callers[:CALLERS_MAX], by)
@@ -42,7 +42,11 @@ def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
 
 
 class CancellationRepository(Repository):
-    """Each method is one of several transactions, because a call is never locked after its caller."""
+    """Cancels tasks and their calls.
+
+    Each method performs one stage of a cancellation, in its own transaction. The stages are separate because the lock
+    order forbids locking a call after its caller.
+    """
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -51,28 +55,31 @@ class CancellationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> TaskRow | None:
-        """Cancel a task or its latest retry. Return its row as it was before, or None if nothing was cancelled."""
+        """Cancel a task or its latest retry. Return its row from before the change, or None if none was cancelled."""
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
         rows = list(self.endings.leases.lock_latest([task_id]).values())
         return next(iter(self.endings.cancel_rows(rows, name, why)), None)
 
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
-        """Cancel the open calls of tasks that have ended. Return those of them that have calls of their own."""
+        """Cancel the open calls of ended tasks. Return the numbers of the calls that were waiting for further calls."""
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
         return [row.number for row in rows if row.state == states.SUSPENDED]
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
-        """Cancel a task and all below it. Return how many, or None if none was open: a running one may send more."""
+        """Cancel a task and its descendants. Return the number cancelled, or None if none of them was open.
+
+        Call this repeatedly until it returns None, because a running task may send more tasks in the meantime.
+        """
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
-        if not (numbers := self._open_below(task_id)):
+        if not (numbers := self._open_descendants(task_id)):
             return None
         return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
 
-    def _open_below(self, task_id: str) -> list[int]:
-        """Return the open ones among a task, its earlier and later retries, and all that they have sent."""
+    def _open_descendants(self, task_id: str) -> list[int]:
+        """Return the numbers of all open tasks among a task, its earlier and later retries, and their descendants."""
         first = self.lookups.stored(task_id)
         if first is None:
             return []

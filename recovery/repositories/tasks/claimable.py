@@ -15,15 +15,15 @@ The claim marks these rows as running in the same transaction. Until it commits,
 are no longer pending. SQLite has no row locks and omits the last line: there, a claim holds the only write lock.
 
 Several queues are searched without locks. Each row that the search finds is then locked, and its conditions are checked
-again in the locking SELECT. Safety rests on that second check: another claim may have taken the row in between.
+again in the locking SELECT. The second check is essential, because another worker may have claimed the row meanwhile.
 
-Each addition keeps the query from reading rows that it cannot take, or saves a statement:
+The real query has several additions. Each avoids reading rows that cannot be claimed, or saves a statement:
 
 - The CTE `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
 - The CTE `queues` drops empty and paused queues. `_merged` merges the rest, so that only claimed tasks get locked.
 - The CTE `checks` stops the search if a queue has limits, or a lease or deadline has passed: see `claims.py`.
 - A bookmark starts the search after PostgreSQL's dead rows: see `bookmarks.py`.
-- A last row without a task says how the search goes on: see `SearchResult`.
+- A trailing status row, which has no task, reports how to continue the search: see `SearchResult`.
 """
 
 from __future__ import annotations
@@ -63,13 +63,20 @@ BEGINNING: Final[Sequence[sa.ColumnElement[Any]]] = (
     sa.literal_column("0::bigint"),
 )
 PRIORITIES: Final = sa.text("VALUES " + ", ".join(f"({number})" for number in range(PRIORITY_MAX, -1, -1)))
-"""Both databases read these in the order given, and stop as soon as they have the one that is asked for."""
+"""A VALUES list of all priorities, highest first.
+
+Both databases read it in this order, and stop as soon as they find a priority that matches.
+"""
 IN_TIME_MAX: Final = 1_000
-"""The most tasks that `tasks_in_time` may have to sort."""
+"""The maximum number of tasks that the `tasks_in_time` query is allowed to sort."""
 
 
 class Form(NamedTuple):
-    """Which variant of the query to use. Unless the caller `applies_limits`, a limited queue stops the search."""
+    """The options that select a variant of the claim query.
+
+    `is_one` means that a single queue is searched. `applies_limits` means that the caller enforces queue limits itself.
+    Without it, the query returns no tasks if any of the queues has limits.
+    """
 
     is_one: bool
     has_bookmark: bool = False
@@ -77,7 +84,7 @@ class Form(NamedTuple):
 
 
 class Search(NamedTuple):
-    """What a claim asks for. `start` has the parameters of a bookmark, or is empty."""
+    """The arguments of a search for claimable tasks. `start` contains the bookmark's parameters, if one is used."""
 
     queues: Sequence[str]
     limit: int
@@ -99,7 +106,7 @@ class SearchRow(ClaimableTaskRow, PlacedRow):
 
 
 class QueueRow(Row):
-    """A row of `queue_summaries`."""
+    """One row of the `queue_summaries` query: whether a queue has available tasks, and whether it has limits."""
 
     queue: str
     has_work: bool
@@ -107,11 +114,11 @@ class QueueRow(Row):
 
 
 class SearchResult(NamedTuple):
-    """The tasks that a search has locked and, if they are fewer than its limit, how it goes on."""
+    """The tasks that a search locked and, if there are fewer than its limit, the information needed to continue."""
 
     rows: list[SearchRow]
     lease_until: float | None = None
-    """Set if the short path has already claimed the tasks."""
+    """The end of the lease if the short path (a single statement) already claimed the tasks, and otherwise None."""
     next_priority: int | None = None
     """The next lower priority that has claimable tasks."""
     has_overdue: bool = False
@@ -119,7 +126,7 @@ class SearchResult(NamedTuple):
 
     @classmethod
     def of(cls, rows: list[Any], lease_until: float | None = None) -> SearchResult:
-        """Split the rows of `claimable_tasks` into the tasks and the last row."""
+        """Build a result from the rows of `claimable_tasks`, separating the tasks from the trailing status row."""
         if (last := rows[-1]).has_overdue is None:
             return cls(rows, lease_until)
         return cls(rows[:-1], lease_until, last.next_priority, last.has_overdue, last.is_limited)
@@ -127,11 +134,14 @@ class SearchResult(NamedTuple):
 
 @cache
 def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
-    """Lock the first `:limit` tasks of `:queues` in the highest priority up to `:priority_max` that has any.
+    """Build the query that locks up to `:limit` claimable tasks in `:queues`.
 
-    Without `:even_if_overdue`, there are none while any task is overdue. With a bookmark, see `bookmarks.start_of`.
+    All tasks come from one priority: the highest that has claimable tasks and does not exceed `:priority_max`. If any
+    task is overdue, the query returns no tasks unless `:even_if_overdue` is true. The bookmark's parameters come from
+    `bookmarks.start_of`.
     """
-    tasks: Any = tables.tasks.alias("t")  # psycopg parses a statement of over 4,096 characters again each time.
+    # A short alias, because psycopg does not cache the parsing of statements over 4,096 characters.
+    tasks: Any = tables.tasks.alias("t")
     has_bookmark = form.has_bookmark
     queues = None if form.is_one else _queues_with_tasks(tables, has_bookmark=has_bookmark)
     queue = sa.bindparam("queues", type_=sa.Text) if queues is None else queues.c.queue
@@ -145,7 +155,7 @@ def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
         has_work = _has_any(sa.select(ONE).select_from(queues).where(has_work), has_bookmark=False)
         wanted += [priority >= PRIORITY_MIN] if has_bookmark else []
     ready = sa.select(priority.label("priority")).where(*wanted, has_work).cte("ready").prefix_with("MATERIALIZED")
-    with_work = sa.select(ready).correlate(None).limit(ONE)  # PostgreSQL reads no more of a CTE than is needed.
+    with_work = sa.select(ready).correlate(None).limit(ONE)  # PostgreSQL evaluates the CTE lazily.
 
     since = OVERDUE_SINCE if has_bookmark else None
     is_limited = sa.false() if form.applies_limits else has_limits(tables, "queues", is_one=form.is_one)
@@ -153,7 +163,8 @@ def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
     checks = sa.select(*stops).cte("checks").prefix_with("MATERIALIZED")
     is_current = sa.bindparam("even_if_overdue", type_=sa.Boolean) | ~checks.c.has_overdue
     may_search = sa.select(is_current & ~checks.c.is_limited).correlate(None).scalar_subquery()
-    # Without a priority, no task is read. Among the conditions on tasks, SQLite would test this for each of them.
+    # If the search must stop, the priority is NULL and no task is read. As a condition on the tasks, SQLite would
+    # evaluate the check once per task.
     highest = with_work.where(may_search).scalar_subquery()
 
     is_merged = queues is not None and dialect == "postgresql"
@@ -177,9 +188,10 @@ def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
 
 @cache
 def queue_summaries(tables: Tables) -> sa.Executable:
-    """Select whether each of `:queues` has a pending task whose time has come, and whether it has limits.
+    """Select one row per queue in `:queues`, showing whether it has a task available now and whether it has limits.
 
-    Each priority is read backwards from now, because PostgreSQL's dead rows are at the start.
+    Each priority is scanned backwards from the current time, because PostgreSQL's dead rows are at the start of the
+    index.
     """
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
@@ -203,7 +215,10 @@ def has_many_in_time(tables: Tables) -> sa.Executable:
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Lock the first `:limit` tasks of `:queues` by sorting the active ones. This skips a backlog of expired tasks."""
+    """Build a fallback claim query that sorts the active tasks that are not overdue, and locks the first `:limit`.
+
+    Unlike `claimable_tasks`, it does not have to scan a backlog of expired tasks.
+    """
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)
@@ -216,7 +231,7 @@ def _is_in_time(tasks: sa.Table) -> sa.ColumnElement[bool]:
 
 
 def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_bookmark: bool) -> sa.Select[Any]:
-    """Select the numbers of the tasks of one queue and priority whose time has come, in order."""
+    """Select the numbers of the pending tasks that are available now in one queue and priority, in claim order."""
     order = (tasks.c.available_at, tasks.c.number)
     rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
     rows = rows.where(tasks.c.priority == priority, tasks.c.available_at <= NOW_ONCE)
@@ -226,7 +241,10 @@ def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_b
 
 
 def _has_any(rows: sa.Select[Any], *, has_bookmark: bool) -> sa.ColumnElement[bool]:
-    """With EXISTS in place of ORDER BY and LIMIT, PostgreSQL may read all delayed tasks."""
+    """Return a condition that is true if the query finds a row.
+
+    It keeps the query's ORDER BY and adds a LIMIT. With EXISTS instead, PostgreSQL might scan all delayed tasks.
+    """
     return has_bookmarked_row(rows) if has_bookmark else rows.limit(ONE).scalar_subquery().is_not(None)
 
 
@@ -236,7 +254,10 @@ def _may_run(tasks: Any) -> list[sa.ColumnElement[bool]]:
 
 
 def _is_still_claimable(tasks: Any) -> list[sa.ColumnElement[bool]]:
-    """Recheck a task that was found another way. `concat` keeps the planners off the index of claimable tasks."""
+    """Return conditions that check whether a task is claimable, for a query that finds tasks by another index.
+
+    The `concat` stops the query planner from choosing the index of claimable tasks.
+    """
     return [tasks.c.state.concat("") == states.PENDING, tasks.c.available_at <= NOW_ONCE, *_may_run(tasks)]
 
 
@@ -245,7 +266,7 @@ def _columns(tasks: Any, dialect: str) -> list[sa.ColumnElement[Any]]:
 
 
 def _locked(rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Add FOR NO KEY UPDATE SKIP LOCKED, which is what SQLAlchemy makes of these options. It omits that on SQLite."""
+    """Add FOR NO KEY UPDATE SKIP LOCKED to a query. SQLAlchemy omits the clause on SQLite."""
     return rows.with_for_update(key_share=True, skip_locked=True)
 
 
@@ -255,31 +276,36 @@ def _with_messages(tables: Tables, rows: sa.Select[Any]) -> sa.Select[Any]:
 
 
 def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequence[sa.ColumnElement[Any]]) -> sa.CTE:
-    """Select where the tasks of all queues are stored, in order from `start`, without locking them.
+    """Build a recursive CTE that lists the row addresses (`ctid`) of the tasks in all queues, in claim order.
 
-    Each round merges the next `:limit` tasks of each queue. PostgreSQL makes another only if more rows are asked for.
+    It begins at `start` and locks nothing. Each iteration merges the next `:limit` tasks of every queue. PostgreSQL
+    runs another iteration only if the outer query needs more rows.
     """
     before = (start[0].label("available_at"), (start[1] - ONE).label("number"))
     no_row: sa.Label[Any] = sa.literal_column("NULL::tid").label("ctid")
     line = sa.select(no_row, *before, sa.cast(LIMIT, sa.BigInteger).label("place")).cte("line", recursive=True)
     order = (tasks.c.available_at, tasks.c.number)
     is_next = sa.tuple_(*order) > sa.tuple_(line.c.available_at, line.c.number)
-    each = of_queue.with_only_columns(ROW_ADDRESS, *order).where(is_next).lateral("each")
-    merged_order = (each.c.available_at, each.c.number)
-    merged = sa.select(each, sa.func.row_number().over(order_by=merged_order)).join_from(queues, each, sa.true())
+    per_queue = of_queue.with_only_columns(ROW_ADDRESS, *order).where(is_next).lateral("each")
+    merged_order = (per_queue.c.available_at, per_queue.c.number)
+    position = sa.func.row_number().over(order_by=merged_order)
+    merged = sa.select(per_queue, position).join_from(queues, per_queue, sa.true())
     next_round = merged.order_by(*merged_order).limit(LIMIT).lateral("round")
     return line.union_all(sa.select(next_round).join_from(line, next_round, sa.true()).where(line.c.place == LIMIT))
 
 
 def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
-    """Lock one task of `line` after the other, and no more than are taken."""
+    """Lock the tasks that the `_merged` CTE lists, one at a time, and stop after `:limit` tasks."""
     task = sa.select(*_columns(tasks, "postgresql")).where(line.c.ctid == ROW_ADDRESS, *_is_still_claimable(tasks))
     locked = _locked(task).lateral("first")
     return sa.select(locked).join_from(line, locked, sa.true()).limit(LIMIT)
 
 
 def _queues_with_tasks(tables: Tables, *, has_bookmark: bool) -> sa.CTE:
-    """Select those of `:queues` that have a pending task, and are not paused. A bookmark skips their dead rows."""
+    """Build a CTE of the queues in `:queues` that have a pending task and are not paused.
+
+    With a bookmark, the check skips PostgreSQL's dead rows.
+    """
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
     any_task: sa.ColumnElement[Any] = last_pending(tasks, name).scalar_subquery()

@@ -1,4 +1,4 @@
-"""Claim tasks, and renew the claims. `claimable.py` has the query, which locks them with SKIP LOCKED."""
+"""Claim tasks, and renew and resume claims. The query that finds and locks the tasks is in `claimable.py`."""
 
 from __future__ import annotations
 
@@ -48,12 +48,15 @@ from recovery.repositories.unit import Unit
 from recovery.storage.transactions import NeedsLongPath
 
 DRAIN_AFTER_SECONDS: Final = 10.0
-"""How long a task that must run alone waits for an idle worker, before busy ones make room for it."""
+"""The time that an isolated task (one that must run alone) waits for an idle worker.
+
+After that, busy workers stop claiming other tasks to make room for it.
+"""
 QUEUE_FULL: Final = "The queue has as many running tasks as its limit allows. Nothing was changed. Resume again later."
 
 
 class ClaimRepository(Repository):
-    """Claims, renews and resumes tasks. `TaskRepository` describes what callers see."""
+    """Claims tasks, and renews and resumes claims. See `TaskRepository` for the public behaviour."""
 
     subject = TASK
 
@@ -62,11 +65,11 @@ class ClaimRepository(Repository):
         self.endings = EndingRepository(unit)
         self.leases = self.endings.leases
         self.numbers: dict[str, int] = {}
-        """The row number of each task that this repository has claimed, by its id."""
+        """Maps the id of each task that this repository claimed to its row number."""
         self.unaffordable: tuple[Unaffordable, ...] = ()
-        """The tasks that were failed instead of claimed, because their budget is spent."""
+        """The tasks that were marked as failed instead of being claimed, because their budget was spent."""
         self.limited: set[str] = set()
-        """The queues with limits that were asked for. They may have more tasks than were claimed."""
+        """The requested queues that have limits. They may still have claimable tasks after a partial claim."""
         self.limits = LimitRepository(unit)
 
     def claim_batch(
@@ -79,7 +82,7 @@ class ClaimRepository(Repository):
         return self.finish_claim(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
-        """Return the queues that may have a claimable task, and record which of all these have limits."""
+        """Return the queues that may have a claimable task. Also add the queues that have limits to `self.limited`."""
         names = [checked_text(queue, "queues") for queue in queues]
         rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
         self.limited.update(row.queue for row in rows if row.is_limited)
@@ -88,52 +91,63 @@ class ClaimRepository(Repository):
     def new_search(
         self, queues: Sequence[str], limit: int, *, with_isolated: bool, applies_limits: bool = False
     ) -> Search:
-        """Check what a claim asks for, and add where its search starts."""
+        """Validate the arguments of a claim, and return a `Search` that starts at the bookmark, if there is one."""
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def finish_claim(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Complete a claim, given the result of its first statement."""
+        """Continue a search from the result of its first statement, claim the locked tasks, and return the claims."""
         while (result := self._lock_more(search, result)).rows:
-            if result.lease_until is not None:  # The short path has claimed them.
-                return self._claims_on(result.rows, owner, result.lease_until)
+            if result.lease_until is not None:  # The short path already claimed the tasks.
+                return self._short_path_claims(result.rows, owner, result.lease_until)
             if claims := self._claim_locked(result.rows, owner):
                 return claims
-            result = self._run(search := search._replace(start={}))  # All of them have failed or expired instead.
+            # All locked tasks failed or expired instead of being claimed, so search again.
+            result = self._run(search := search._replace(start={}))
         return self._claim_within_limits(owner, search) if result.is_limited else []
 
     def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
-        """Search each limited queue by itself and the others together, and claim the tasks that come first."""
+        """Claim tasks without exceeding the limits of their queues.
+
+        Each limited queue is searched separately, and the other queues together. The results are merged in claim order.
+        """
         limits = self.limits.lock_for_starts(wanted.queues)
         with_isolated = wanted.with_isolated
         self.limited.update(limits)
         counts: dict[tuple[str, ...], int] = {
             (queue,): min(wanted.limit, row.starts())
             for queue, row in limits.items()
-            # Workers leave the next start to a task that has waited too long to run alone.
+            # If an isolated task has waited too long, reserve the queue's next start for it.
             if row and (with_isolated or row.now - (row.isolated_since or row.now) < DRAIN_AFTER_SECONDS)
         }
         if others := tuple(queue for queue in wanted.queues if queue not in limits):
             counts[others] = wanted.limit
         while True:
-            searches = (self.new_search(*it, with_isolated=with_isolated, applies_limits=True) for it in counts.items())
+            searches = (
+                self.new_search(queues, count, with_isolated=with_isolated, applies_limits=True)
+                for queues, count in counts.items()
+            )
             rows = [row for search in searches for row in self._lock_more(search, self._run(search)).rows]
             claims = self._claim_locked(_in_order(rows)[: wanted.limit], owner, limits)
             if claims or not rows:
                 return claims
 
     def _run(self, search: Search, **changes: Any) -> SearchResult:
-        """Run one statement of a search. It locks tasks of the highest priority that has any, up to `priority_max`."""
+        """Execute the claim query once, locking tasks of a single priority. `changes` overrides its parameters."""
         statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
         return SearchResult.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
     def _lock_more(self, search: Search, result: SearchResult) -> SearchResult:
-        """Lock further tasks until there are enough: in lower priorities, and then before the bookmark."""
+        """Lock more tasks until the search reaches its limit or there are none left.
+
+        It tries the lower priorities first. If that is not enough, it repeats the search without the bookmark.
+        """
         rows = result.rows
         has_updated = False
         while len(rows) < search.limit:
-            if result.has_overdue and not (has_updated or rows):  # Their tasks may come first, or free a slot.
+            # Update overdue tasks first: they may be next in the claim order, or may free a slot.
+            if result.has_overdue and not (has_updated or rows):
                 has_updated = True
                 has_more = self.leases.try_to_update_overdue(self._update_overdue)
                 if has_more and not result.is_limited and self.execute(has_many_in_time(self.tables)).first() is None:
@@ -155,13 +169,19 @@ class ClaimRepository(Repository):
         return SearchResult(rows, result.lease_until)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
-        """A task that gets another attempt keeps its key, and so need not wait for it."""
-        going_on = [row for row in rows if not row.ends_if_overdue()]
+        """Update overdue tasks, skipping any that would end but whose key is locked by another transaction.
+
+        A task that gets another attempt keeps its key, so it does not need the key's lock.
+        """
+        requeued = [row for row in rows if not row.ends_if_overdue()]
         ending = [row for row in rows if row.ends_if_overdue()]
-        self.endings.update_overdue(going_on + KeyRepository(self.unit).without_locked_keys(ending))
+        self.endings.update_overdue(requeued + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the first claimable task that must run alone, if there is one that its queue's limits let start."""
+        """Lock the first claimable task that must run alone, skipping queues that are at their limit.
+
+        Returns a list with one row, or an empty list.
+        """
         names = list(checked_names(queues, "queues"))
         while rows := self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=json.dumps(names)):
             if all(limit.starts() for limit in self.limits.of_queues([rows[0].queue]).values()):
@@ -170,18 +190,21 @@ class ClaimRepository(Repository):
         return rows
 
     def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim what `lock_isolated` has returned."""
+        """Claim the task that `lock_isolated` locked, if its queue's limits allow it."""
         limits = self.limits.lock_for_starts([rows[0].queue])
         return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
 
     def _claim_locked(
         self, rows: Sequence[ClaimableTaskRow], owner: str, limits: Mapping[str, LimitRow | None] | None = None
     ) -> list[Claim]:
-        """Claim locked rows, and count them against the locked `limits`. Those whose payload cannot be read fail."""
+        """Claim locked tasks, and count them against `limits`, whose rows must also be locked.
+
+        A task fails instead if its payload cannot be parsed or its budget is spent.
+        """
         if budgets := {row.root or row.number: row.budget_usd for row in rows if row.budget_usd is not None}:
             rows = self._within_budget(rows, budgets)
         now = max((row.now for row in rows), default=0.0)
-        rows = [row for row in rows if row.deadline > now]  # It can pass between the statements of a search.
+        rows = [row for row in rows if row.deadline > now]  # A deadline can pass between the statements of a search.
         payloads = {row.number: decoded(row.payload) for row in rows}
         if unreadable := self.leases.lock(row.task_id for row in rows if payloads[row.number] is UNREADABLE):
             self.endings.end_with_reason(states.FAILED, list(unreadable.values()), states.PAYLOAD_UNREADABLE)
@@ -195,8 +218,11 @@ class ClaimRepository(Repository):
         self.numbers |= {row.task_id: row.number for row in rows}
         return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
 
-    def _claims_on(self, rows: Sequence[ClaimableTaskRow], owner: str, lease_until: float) -> list[Claim]:
-        """Return the claims that the short path has made. If a payload is unreadable, start over without that path."""
+    def _short_path_claims(self, rows: Sequence[ClaimableTaskRow], owner: str, lease_until: float) -> list[Claim]:
+        """Build the `Claim` objects for tasks that the short path already claimed.
+
+        Raises NeedsLongPath if a payload cannot be parsed, so that the claim is repeated without the short path.
+        """
         claims = [as_claim(row, owner, lease_until, decoded(row.payload)) for row in rows]
         if any(claim.payload is UNREADABLE for claim in claims):
             raise NeedsLongPath
@@ -217,14 +243,17 @@ class ClaimRepository(Repository):
         return [row for row in rows if row.task_id not in spent]
 
     def renew(self, claim: Claim) -> Claim:
-        """Start a new lease."""
+        """Renew the lease of a valid claim, and return the updated claim."""
         row = self.leases.lock_claimed(claim)
         lease_until = row.now + self.settings.lease_seconds
         self.update(self.tables.tasks, [row], lease_until=lease_until)
         return replace(claim, lease_until=lease_until)
 
     def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
-        """Renew a claim even if its lease has expired. If this transaction also ends it, it needs no slot."""
+        """Renew a claim even if its lease has expired, and return a claim with the next fence.
+
+        Pass `needs_slot=False` to ignore the queue's `running` limit if the same transaction also ends the task.
+        """
         row = checked_resumable(self.leases.lock_one(checked_claim(claim).task_id), claim)
         if needs_slot and not self.limits.try_to_resume(row):
             raise Busy(QUEUE_FULL)
@@ -240,7 +269,7 @@ class ClaimRepository(Repository):
         return self.leases.overdue_ids()
 
     def update_if_overdue(self, task_id: str) -> bool:
-        """Update one task, and say whether it was overdue."""
+        """End or requeue a task if its lease has expired or its deadline has passed. Return whether it was overdue."""
         rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
         self.endings.update_overdue(rows)
         return bool(rows)

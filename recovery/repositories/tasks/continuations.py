@@ -1,4 +1,4 @@
-"""Continuations: a new task gives more to do to the agent that has finished an earlier one."""
+"""Store continuations, which are follow-up tasks for the agent that finished an earlier task."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from recovery.repositories.tasks.queries import as_task
 from recovery.repositories.unit import Unit
 
 CONTINUES: Final = "continues"
-"""The entry of a checkpoint that lists the ids of the earlier tasks, the oldest first."""
+"""The checkpoint key that lists the ids of the earlier tasks that a task continues, oldest first."""
 EARLIER_MAX: Final = 20
 INHERITED: Final = ("session", "worktree")
 
 
 class ContinuationRepository(Repository):
-    """Stores continuations."""
+    """Stores follow-up tasks for tasks that are done."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -37,18 +37,19 @@ class ContinuationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def continue_task(self, task_id: str, message: NewMessage) -> Ack:
-        """Store a message below a task that is done, and in its queue (clause 6.12)."""
+        """Store a message as a child of a task that is done, in the same queue as that task (clause 6.12)."""
         latest = next(iter(self.leases.lock_latest([task_id]).values()), None)
         if latest is None:
             raise NotFound(task_id)
         self.lookups.actor(task_id, AuthContext(message.sender))
         row = self.lookups.existing(latest.task_id)
         _check_done(row)
-        key = row.key or f"continue:{row.task_id[:12]}"  # Two agents cannot share a conversation and a worktree.
+        # The key runs continuations one at a time, because two agents cannot share a conversation and a worktree.
+        key = row.key or f"continue:{row.task_id[:12]}"
         message = replace(message, queue=row.queue, key=key, priority=row.priority, max_attempts=row.max_attempts)
         message.has_default_attempts = bool(row.has_default_attempts)
         child = make_child(message, row)
-        child.hops = row.hops  # It has come through no further agent.
+        child.hops = row.hops  # A continuation does not count as another hop.
         (ack,) = MessageRepository(self.unit).receive([child])
         if not ack.duplicate:
             checkpoint = {"number": self.lookups.existing(ack.task_id).number, "data": self._first_checkpoint(row)}
@@ -56,7 +57,10 @@ class ContinuationRepository(Repository):
         return ack
 
     def _first_checkpoint(self, row: StoredTaskRow) -> str:
-        """Senders cannot write a checkpoint, so no payload can pose as a continuation."""
+        """Return the initial checkpoint for a continuation of `row`: the session, worktree and earlier task ids.
+
+        These go in the checkpoint because senders cannot write to it. In a payload, a sender could forge them.
+        """
         checkpoints = self.tables.checkpoints
         text = self.connection.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == row.number)).scalar()
         old = json.loads(text) if text and text.startswith("{") else {}
@@ -74,6 +78,6 @@ def _check_done(row: StoredTaskRow) -> None:
 
 
 def earlier_ids(checkpoint: dict[str, Any]) -> list[str]:
-    """Return the ids of the tasks that a checkpoint says it continues."""
+    """Return the ids of the earlier tasks that are listed in a continuation's checkpoint."""
     ids = checkpoint.get(CONTINUES)
     return [task_id for task_id in ids[-EARLIER_MAX:] if isinstance(task_id, str)] if isinstance(ids, list) else []

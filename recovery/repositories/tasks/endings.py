@@ -1,4 +1,8 @@
-"""How attempts and tasks end. Every open task ends in `end`, except one that `if_open` replaces."""
+"""End attempts and tasks.
+
+`EndingRepository.end` is the common path for ending an open task. A task that is replaced because of `if_open` does not
+go through it.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +37,11 @@ from recovery.repositories.unit import Unit
 from recovery.storage.transactions import NeedsLongPath
 
 on_finish: ContextVar[Callable[[Claim], None] | None] = ContextVar("recovery.on_finish", default=None)
-"""Called with each claim that a method of the queue has finished. A worker sets it for its handlers."""
+"""A callback that receives each claim that is finished through the public API. Workers set it for their handlers."""
 
 
 class Finished(NamedTuple):
-    """A locked task whose claim is valid, its result as canonical JSON, and the messages that follow from it."""
+    """A locked task that is ready to be marked as done, with its canonical JSON result and follow-up messages."""
 
     row: IdentifiedTaskRow
     result: str
@@ -45,7 +49,10 @@ class Finished(NamedTuple):
 
 
 class FailedForGood(NamedTuple):
-    """A locked task that has no further attempt, with its reason. `last_error` is why it was released, if it was."""
+    """A locked task that failed permanently, with the failure reason.
+
+    If it failed because it was released during its only attempt, `last_error` is the reason for the release.
+    """
 
     row: TaskRow
     reason: str
@@ -56,15 +63,15 @@ AttemptEnd: TypeAlias = GivenBack[TaskRow] | FailedForGood
 
 
 def state_after(end: AttemptEnd) -> str:
-    """Return the state that a task has after an attempt without a result."""
+    """Return the task's new state after a failed or released attempt: `failed` or `pending`."""
     return states.FAILED if isinstance(end, FailedForGood) else states.PENDING
 
 
 class EndingRepository(Repository):
-    """Ends tasks and attempts. The docstrings of `Queue` say what callers see.
+    """Ends tasks and attempts. See `Queue` for the public behaviour.
 
-    A call is locked before its caller. So whoever ends calls in several steps passes `defer_wakes`, and calls
-    `CallerRepository.wake_deferred` after the last one.
+    A call must be locked before its caller. If a transaction ends calls in several batches, pass `defer_wakes=True`,
+    and call `CallerRepository.wake_deferred` after the last batch.
     """
 
     def __init__(self, unit: Unit, *, defer_wakes: bool = False) -> None:
@@ -73,7 +80,10 @@ class EndingRepository(Repository):
         self.defer_wakes = defer_wakes
 
     def finish(self, items: Sequence[Finish | Verdict]) -> list[Verdict]:
-        """End the tasks of valid claims as done, and return a verdict for each item. An item may already be one."""
+        """Mark the tasks of valid claims as done, and return a verdict for each item.
+
+        An item that is already a `Verdict` is returned unchanged.
+        """
         finishes = [item for item in items if not isinstance(item, Verdict)]
         done: Collection[str] = ()
         if self.unit.has_short_paths and are_different(item.claim for item in finishes):
@@ -81,7 +91,8 @@ class EndingRepository(Repository):
             done = ShortPaths(self.unit).finish(ends) if ends else ()
         task_ids = [item.claim.task_id for item in finishes if not (done and item.claim.task_id in done)]
         rows = self.leases.lock(task_ids, skip_locked=bool(done))
-        if done and len(rows) < len(task_ids):  # To wait now, out of the order of locks, could end in a deadlock.
+        # Waiting for a lock now would violate the lock order, and could deadlock.
+        if done and len(rows) < len(task_ids):
             raise NeedsLongPath
         finished: dict[str, Finished] = {}
         verdicts = []
@@ -97,7 +108,7 @@ class EndingRepository(Repository):
             if row is None:
                 reason: str | None = UNKNOWN_TASK
             elif (reason := self.leases.refusal_reason(row, claim)) is None:
-                # Of the same claim twice in a batch, the first result counts.
+                # If a claim appears twice in a batch, its first result wins.
                 first = finished.setdefault(claim.task_id, Finished(row, result, then))
                 reason = None if first.result == result else "the task is done"
             elif self._is_repeat(row, item):
@@ -108,18 +119,19 @@ class EndingRepository(Repository):
         return verdicts
 
     def finish_rows(self, finished: Sequence[Finished], *, are_keys_locked: bool) -> None:
-        """Send the messages that follow from locked tasks, and end the tasks as done.
+        """Send the follow-up messages of locked tasks, and mark the tasks as done.
 
-        `are_keys_locked` says that the caller has locked the keys of these tasks and messages already.
+        Pass `are_keys_locked=True` if the keys of these tasks and messages are already locked.
         """
-        families = [self._children(row.task_id, then) for row, _, then in finished if then]
-        if families and not are_keys_locked:
+        child_batches = [self._children(row.task_id, then) for row, _, then in finished if then]
+        if child_batches and not are_keys_locked:
             held = held_by(item.row for item in finished)
-            wanted = keys_of(itertools.chain(*families))
+            wanted = keys_of(itertools.chain(*child_batches))
             if held and wanted - held:
-                # Together, and so in one order: the holder of a wanted key may be sending to a held one.
+                # Lock all keys at once, in a fixed order, to avoid a deadlock: the holder of a wanted key may be
+                # sending to a key that we hold.
                 KeyRepository(self.unit).lock(held | wanted)
-        for children in families:
+        for children in child_batches:
             MessageRepository(self.unit).receive(children)
         self.end(states.DONE, [(row, result) for row, result, _ in finished])
 
@@ -140,7 +152,7 @@ class EndingRepository(Repository):
             self.pass_keys(keys)
 
     def end_with_reason(self, state: str, rows: Sequence[TaskRow], reason: str) -> str:
-        """End locked tasks without a result, and return `state`."""
+        """End locked tasks in `state`, storing `reason` instead of a result. Return `state`."""
         self.end(state, [(row, canonical_json(reason)) for row in rows])
         return state
 
@@ -151,7 +163,7 @@ class EndingRepository(Repository):
         return self.end_attempts([self.after_failure(row, text, retryable=retryable, delay=delay)])[0]
 
     def release(self, claim: Claim, *, began: bool = True, delay: Duration | None = None) -> str:
-        """Give a task back. Return the new state."""
+        """Return a claimed task to its queue without counting the attempt. Return the task's new state."""
         if type(began) is not bool:
             raise InvalidEnvelope("began must be True or False.", field="began")
         row = self.leases.lock_claimed(claim)
@@ -160,7 +172,11 @@ class EndingRepository(Repository):
     def after_failure(
         self, row: TaskRow, text: str, *, retryable: bool, delay: Duration | None, **values: Any
     ) -> AttemptEnd:
-        """Decide: a running task is pending after the delay or the backoff, unless it has failed for good."""
+        """Return the outcome of a failed attempt, for `end_attempts` to store.
+
+        The task becomes pending again after `delay` or the backoff. It fails permanently if the failure is not
+        retryable, it has no attempts left, or the next attempt could not start before its deadline.
+        """
         available_at = row.now + (
             self.settings.backoff_seconds(row.attempts) if delay is None else checked_delay(delay)
         )
@@ -181,7 +197,11 @@ class EndingRepository(Repository):
         kind: Kind = Kind.RELEASED,
         **values: Any,
     ) -> AttemptEnd:
-        """Decide: a running task is pending, and the attempt does not count. One that may run only once has failed."""
+        """Return the outcome of releasing a task, for `end_attempts` to store.
+
+        The task becomes pending, and the attempt does not count. A task with `max_attempts=1` fails instead if it
+        already began.
+        """
         available_at = row.now if delay is None else row.now + checked_delay(delay)
         if began and row.max_attempts == 1:
             return FailedForGood(row, states.ATTEMPTS_EXHAUSTED, last_error=reason)
@@ -189,7 +209,7 @@ class EndingRepository(Repository):
         return GivenBack(row, available_at, reason, kind, values)
 
     def end_attempts(self, ends: Sequence[AttemptEnd]) -> list[str]:
-        """Store what was decided for locked tasks, in statements that all share. Return their new states."""
+        """Store a batch of outcomes from `after_failure` and `after_release`. Return the tasks' new states."""
         self.leases.give_back_each([end for end in ends if isinstance(end, GivenBack)])
         failed = [end for end in ends if isinstance(end, FailedForGood)]
         released = [end for end in failed if end.last_error is not None]
@@ -199,24 +219,28 @@ class EndingRepository(Repository):
         return [state_after(end) for end in ends]
 
     def update_overdue(self, rows: Sequence[TaskRow]) -> None:
-        """End locked tasks that are overdue, or make them pending again."""
+        """Update locked tasks whose lease has expired or whose deadline has passed.
+
+        A task past its deadline expires. Any other becomes pending again, or fails if it has no attempts left.
+        """
         late = [row for row in rows if row.is_late()]
         lost = [row for row in rows if not row.is_late()]
         self.end_with_reason(states.EXPIRED, late, states.DEADLINE_REACHED)
         exhausted = [row for row in lost if row.attempts >= row.max_attempts]
         self.update(self.tables.tasks, exhausted, last_error=states.LEASE_EXPIRED)
         self.end_with_reason(states.FAILED, exhausted, states.ATTEMPTS_EXHAUSTED)
-        again = [row for row in lost if row.attempts < row.max_attempts]
-        if again:
-            self.leases.give_back(again, max(row.now for row in again), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
-            # If a whole machine dies of one task, nobody is left to say so. Its neighbours keep their last attempt.
-            last_chance = [row for row in again if row.attempts + 1 == row.max_attempts]
-            self.update(self.tables.tasks, last_chance, isolated_at=again[0].now)
+        requeued = [row for row in lost if row.attempts < row.max_attempts]
+        if requeued:
+            self.leases.give_back(requeued, max(row.now for row in requeued), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
+            # A task that crashes the whole machine cannot be identified. Run each last attempt in isolation, so that
+            # such a task cannot use up the last attempt of another.
+            last_chance = [row for row in requeued if row.attempts + 1 == row.max_attempts]
+            self.update(self.tables.tasks, last_chance, isolated_at=requeued[0].now)
 
     def cancel_rows(
         self, rows: Sequence[TaskRow], by: str | None, why: str | None, kind: Kind | None = None
     ) -> list[TaskRow]:
-        """Cancel the open ones among locked rows, and return them. Those past their deadline expire instead."""
+        """Cancel the locked tasks that are still open, and return them. Tasks past their deadline expire instead."""
         self.end_with_reason(states.EXPIRED, [row for row in rows if row.is_late()], states.DEADLINE_REACHED)
         cancelled = [row for row in rows if row.state in states.TASK_OPEN and not row.is_late()]
         reason = states.CANCELLED_BY_SCHEDULER if why is None else safe_text(why)
@@ -225,11 +249,11 @@ class EndingRepository(Repository):
         return cancelled
 
     def cancel_calls_of_ended(self, rows: Sequence[TaskRow], by: str | None) -> None:
-        """The same for calls whose caller has ended."""
+        """Cancel locked calls because their caller has ended. Calls that are no longer open are skipped."""
         self.cancel_rows(rows, by, states.CALLER_ENDED, Kind.CASCADE)
 
     def pass_keys(self, names: Collection[str]) -> None:
-        """Let the next task of each key run, if the holder has ended."""
+        """Unblock the next task for each key, if the task that held the key has ended."""
         if holders := KeyRepository(self.unit).pass_on(names):
             self.unit.new_holders.update(holders)
             NewRetryRepository(self.unit, self.cancel_calls_of_ended).continue_unblocked(holders)
@@ -245,7 +269,7 @@ class EndingRepository(Repository):
         return [make_child(message, parent) for message in then]
 
     def _is_repeat(self, row: TaskRow, item: Finish) -> bool:
-        """Whether this claim has already ended the task with this result and these messages (clauses 5.2, 5.3)."""
+        """Return whether this claim already finished the task with the same result and messages (clauses 5.2, 5.3)."""
         claim, result, then = item
         if (row.state, row.fence, row.owner) != (states.DONE, claim.fence, claim.owner):
             return False
@@ -253,7 +277,7 @@ class EndingRepository(Repository):
         return stored.result == result and self._has_sent(stored, [make_child(message, stored) for message in then])
 
     def _has_sent(self, parent: StoredTaskRow, then: Sequence[NewMessage]) -> bool:
-        """Whether exactly these messages were sent at the end of a task."""
+        """Return whether the follow-up messages that `parent` sent when it finished are exactly those in `then`."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(
@@ -266,6 +290,6 @@ class EndingRepository(Repository):
 
 
 def report_finish(claim: Claim) -> None:
-    """Call `on_finish`, if it is set."""
+    """Pass a finished claim to the `on_finish` callback, if one is set."""
     if (report := on_finish.get()) is not None:
         report(claim)

@@ -1,4 +1,4 @@
-"""List the tasks that fit a filter. Nothing is locked or changed."""
+"""List and count the tasks that match a filter. These queries are read-only."""
 
 from __future__ import annotations
 
@@ -27,33 +27,34 @@ from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 
 CANDIDATES_MIN: Final = 200
-"""How many tasks a list reads at a time, if SQL only narrows its search."""
+"""The minimum number of rows to fetch per query when a list is filtered by argument or cause, partly in Python."""
 COUNTED_PAGE: Final = 500
-"""How many errors or payloads a count reads at a time."""
+"""The number of rows to fetch per query when counting requires checking errors or payloads in Python."""
 
 
 class ListedRow(StoredTaskRow):
-    """A task of a page. It has its `named_cause` only if the filter has a cause."""
+    """A task in a list. `named_cause` is selected only when filtering by cause, and is otherwise None."""
 
     named_cause: str | None
 
 
 class ListRepository(Repository):
-    """Reads pages of tasks in order of receipt. `after` is the last task of the page before.
+    """Lists tasks in order of receipt, a page at a time. The argument `after` is the last task of the previous page.
 
-    For a function, a cause and an argument, SQL only narrows the search. Its JSON functions would fail on a NUL.
+    When filtering by function, cause or argument, SQL only selects candidates, and Python does the exact match. The
+    database's JSON functions cannot be used, because they fail on a NUL character.
     """
 
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
-        """Return a page. A task whose lease has expired waits for a worker: it is shown as pending."""
+        """Return a page of matching tasks. A running task whose lease has expired is reported as pending."""
         cause = (sa.null() if wanted.cause is None else named_cause(self.tables)).label("named_cause")
         size = max(limit, CANDIDATES_MIN) if wanted.argument or wanted.cause else limit
         tasks: list[Task] = []
         while len(tasks) < limit:
             rows = self.fetch(ListedRow, self._page(wanted, newest, size, after).add_columns(cause))
             for row in rows:
-                after = _listed(row)
-                is_wanted = _fits(wanted, row.named_cause, error_of(after), after.payload)
+                after = _as_listed_task(row)
+                is_wanted = _matches_cause_and_argument(wanted, row.named_cause, error_of(after), after.payload)
                 if is_wanted and wanted.function in (None, after.function):
                     tasks.append(after)
             if len(rows) < size:
@@ -61,7 +62,7 @@ class ListRepository(Repository):
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
-        """Count the tasks that fit, up to one more than `COUNTED_MAX`."""
+        """Count the tasks that match the filter, stopping at `COUNTED_MAX + 1`."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -75,10 +76,10 @@ class ListRepository(Repository):
         if wanted.cause is None and wanted.argument is None:
             first = rows.limit(COUNTED_MAX + 1).subquery()
             return int(self.execute(sa.select(sa.func.count()).select_from(first)).scalar_one())
-        return sum(1 for _ in islice(self._fitting(wanted, rows), COUNTED_MAX + 1))
+        return sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1))
 
-    def _fitting(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
-        """Yield those of the selected tasks that have the filter's cause and argument."""
+    def _matching_numbers(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
+        """Yield the numbers of the tasks from the query `numbers` that match the filter's cause and argument."""
         tasks = self.tables.tasks
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
         payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
@@ -87,12 +88,17 @@ class ListRepository(Repository):
         page: Any = self.execute(rows).all()
         while page:
             for number, cause, last_error, stored, text in page:
-                if _fits(wanted, cause, json.loads(stored) if stored else last_error, decoded(text)):
+                if _matches_cause_and_argument(
+                    wanted, cause, json.loads(stored) if stored else last_error, decoded(text)
+                ):
                     yield number
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
-        """Count the first tasks of a page, until their payloads and results have reached `bytes_max`."""
+        """Return how many tasks of a page it takes for their payloads and results to add up to `bytes_max`.
+
+        If the whole page is smaller than that, return the number of tasks on it.
+        """
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0
         with self.execute(self._page(wanted, newest, limit, after).with_only_columns(size)) as sizes:
@@ -114,7 +120,10 @@ class ListRepository(Repository):
 
 
 def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
-    """Select where to go on if the last task of a page has been deleted. Tasks received with it may come again."""
+    """Select a fallback pagination cursor, based on the time of receipt of the previous page's last task.
+
+    This is used if that task has been deleted. Tasks that were received at the same time may be listed again.
+    """
     other = tasks.alias("other")
     at = sa.literal(received_at, sa.Double)
     if newest:
@@ -167,7 +176,10 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
 
 
 def function_name(tables: Tables) -> sa.Label[str | None]:
-    """Select the name of a task's function, or NULL. The JSON functions of PostgreSQL would fail on a NUL."""
+    """Select the name of a task's function, or NULL.
+
+    The name is extracted with string functions, because PostgreSQL's JSON functions fail on a NUL character.
+    """
     inbox = tables.inbox.alias("named")
     return sa.select(_function_in(inbox.c.payload)).where(inbox.c.number == tables.tasks.c.number).label("function")
 
@@ -183,11 +195,11 @@ def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
 
 
 def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
-    """Select the cause that the worker has named for the last attempt of a pending or failed task, or NULL."""
+    """Select the failure cause that the worker reported for the last attempt of a pending or failed task, or NULL."""
     tasks = tables.tasks
     journal = tables.journal.alias("causes")
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
-    # Each step of a workflow counts its attempts from 1, so an earlier step's cause can have the same number.
+    # Each workflow step counts attempts from 1, so a cause from an earlier step can have the same attempt number.
     attempts = tables.journal.alias("attempts")
     is_failure = (attempts.c.subject == TASK, attempts.c.kind.in_([Kind.FAILED.value, Kind.LEASE_EXPIRED.value]))
     failures = sa.select(sa.func.max(attempts.c.claimed_at)).where(attempts.c.number == journal.c.number, *is_failure)
@@ -198,7 +210,7 @@ def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
 
 
 def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[Any]:
-    """Select the named cause and the stored reason of the first call in a task's step that has failed."""
+    """Select the worker-reported cause and the stored reason of the first failed call in one step of a task."""
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
@@ -211,14 +223,20 @@ def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[An
 
 
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:
-    """Whether a stored payload has a text that ends like this value. `has_argument` decides."""
+    """Return an SQL condition that preselects the payloads that may contain the argument `wanted`.
+
+    It is only a substring test, so confirm each match with `has_argument`.
+    """
     part = stored_part(wanted)
     contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]
     return contains[0] & sa.or_(*contains[1:])
 
 
 def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
-    """Whether the text is in what `error_of` returns. The results of done tasks are not even read."""
+    """Return an SQL condition that is true if a task's error (see `error_of`) contains `text`, ignoring case.
+
+    The results of done tasks are never read.
+    """
     tasks = tables.tasks
     plain, encoded = ("".join(map(_in_any_case, part)) for part in (text, canonical_json(text)[1:-1]))
     return (
@@ -231,23 +249,29 @@ def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
     )
 
 
-def _fits(wanted: TaskFilter, cause: str | None, error: str | None, payload: Any) -> bool:
+def _matches_cause_and_argument(wanted: TaskFilter, cause: str | None, error: str | None, payload: Any) -> bool:
     if wanted.cause is not None and wanted.cause not in (cause, cause_of(error)):
         return False
     return wanted.argument is None or (isinstance(payload, dict) and has_argument(payload, wanted.argument))
 
 
 def _in_any_case(character: str) -> str:
-    """Return a pattern for one character. `lower` knows only ASCII on SQLite, and follows the locale on PostgreSQL."""
+    """Return a regular expression that matches one character in upper or lower case.
+
+    SQL's `lower` is not suitable: it handles only ASCII on SQLite, and depends on the locale on PostgreSQL.
+    """
     forms = {character, character.lower(), character.upper(), character.upper().lower()}
     if "Σ" in forms:
-        forms.add("ς")  # At the end of a word.
+        forms.add("ς")  # The form of sigma at the end of a word.
     letters = sorted(form for form in forms if len(form) == 1)
     return f"[{''.join(letters)}]" if len(letters) > 1 else re.escape(character)
 
 
 def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
-    """Whether a task is listed and counted under this state."""
+    """Return the SQL condition for filtering tasks by `state`, which may also be `open` or `retrying`.
+
+    A running task whose lease has expired counts as pending.
+    """
     is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
     if state == states.OPEN:
         return in_state(tasks, *states.TASK_ACTIVE) | is_parked(tasks)
@@ -258,5 +282,5 @@ def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
 
 
-def _listed(row: StoredTaskRow) -> Task:
+def _as_listed_task(row: StoredTaskRow) -> Task:
     return replace(as_task(row), state=states.PENDING) if row.has_lease_expired() else as_task(row)

@@ -1,4 +1,4 @@
-"""Lock tasks by id or number, and resume claims. `claimable.py` has the search for new tasks."""
+"""Lock tasks by id or number, and resume claims. The search for claimable tasks is in `claimable.py`."""
 
 from __future__ import annotations
 
@@ -22,12 +22,15 @@ from recovery.storage import topics
 from recovery.storage.schema import Tables
 
 NOT_RESUMABLE: Final = -1
-"""What `resumes` is after a worker has given its task back, or the database was restored."""
+"""The value of the `resumes` column that prevents a task's last claim from being resumed.
+
+It is set when a worker gives up the task, and when the database is restored.
+"""
 UNKNOWN_TASK: Final = "the task is unknown"
 
 
 class TaskLeases(Leases[TaskRow, NamedTaskRow]):
-    """The locks and claims of tasks."""
+    """Locks task rows, and manages their claims and leases."""
 
     subject = TASK
     claimed_state = states.RUNNING
@@ -42,11 +45,17 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return topics.of_queue(row.queue)
 
     def lock_claimed(self, claim: Claim) -> NamedTaskRow:
-        """Lock the task of a claim. Raises InvalidEnvelope for anything but a Claim, and Fenced if it is not valid."""
+        """Lock and return the task of a claim.
+
+        Raises Fenced if the claim is no longer valid, and InvalidEnvelope if the argument is not a `Claim`.
+        """
         return self.lock_valid(checked_claim(claim).task_id, claim)
 
     def lock_available(self, task_ids: Sequence[str], numbers: Mapping[str, int]) -> dict[str, IdentifiedTaskRow]:
-        """Lock the tasks that nobody else has locked: by number, or by id if the number is unknown or outdated."""
+        """Lock the given tasks, skipping any that another transaction has locked. Return the rows by task id.
+
+        `numbers` maps task ids to cached row numbers. A task is looked up by id if its number is missing or stale.
+        """
         rows: list[IdentifiedTaskRow] = []
         if wanted := [numbers[task_id] for task_id in task_ids if task_id in numbers]:
             lock = _rows_by_number(self.tables, is_one=len(wanted) == 1)
@@ -58,7 +67,11 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return {row.task_id: row for row in rows}
 
     def lock_latest(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock each task and its retries. Return the latest one by the id that was passed; unknown ids are left out."""
+        """Lock the given tasks and all their retries.
+
+        The result maps each given id to the row of its latest retry, or to its own row if it was never retried. Unknown
+        ids are omitted.
+        """
         latest = {}
         next_ids = {task_id: task_id for task_id in task_ids if is_text_key(task_id)}
         while locked := self.lock(next_ids.values()):
@@ -68,8 +81,8 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return latest
 
     def resume_row(self, row: TaskRow) -> float:
-        """Give a locked row the next fence, and return the end of its new lease."""
-        if row.state == states.RUNNING:  # Otherwise the end of the lease is in the journal already.
+        """Start a new lease on a locked task and increment its fence. Return the time at which the lease ends."""
+        if row.state == states.RUNNING:  # In any other state, the journal already records the end of the lease.
             has_expired = row.has_lease_expired()
             journal = JournalEntryRepository(self.unit)
             kind = Kind.LEASE_EXPIRED if has_expired else Kind.RESUMED
@@ -81,7 +94,7 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
 
 
 def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
-    """Say why a claim cannot be resumed (clause 4.4), or None if it can."""
+    """Return the reason why a claim cannot be resumed (clause 4.4), or None if it can."""
     if row.state not in states.TASK_ACTIVE:
         return f"the task is {row.state}"
     if row.is_late():
@@ -94,7 +107,7 @@ def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
 
 
 def checked_resumable(row: NamedTaskRow | None, claim: Claim) -> NamedTaskRow:
-    """Return the row of a claim that can be resumed. Raises Fenced."""
+    """Return `row` if the claim can be resumed, and otherwise raise Fenced."""
     if row is None:
         raise fenced(claim, UNKNOWN_TASK, None)
     if reason := resume_refusal_reason(row, claim):

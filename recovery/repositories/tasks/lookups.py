@@ -1,4 +1,4 @@
-"""Read single tasks, and say who may act on them. Nothing is locked or changed."""
+"""Look up tasks by id, and check who is authorized to act on them. These queries are read-only."""
 
 from __future__ import annotations
 
@@ -24,26 +24,29 @@ class LookupRepository(Repository):
     """Finds tasks by their ids."""
 
     def task(self, task_id: str) -> Task | None:
-        """Return a task, or None."""
+        """Return the task with this id, or None if there is none."""
         row = self.stored(task_id)
         return None if row is None else self.with_retries([as_task(row)])[0]
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
-        """Return a task or, if it was retried, its latest retry, as soon as that has ended. Changes nothing."""
+        """Return a task if it has ended, or None if it is still open. For a retried task, use its latest retry.
+
+        An open task that is past its deadline is returned as expired, without changing the database.
+        """
         self.actor(task_id, by, may_be_recipient=True)
         row = self.existing(task_id)
-        while row.state not in (*states.TASK_OPEN, states.DONE):  # These were not retried.
+        while row.state not in (*states.TASK_OPEN, states.DONE):  # Open and done tasks cannot have a retry.
             if (retry := self.stored(retry_id(row.sender, row.task_id))) is None:
                 break
             row = retry
         if row.state in states.TASK_ENDED:
             return as_task(row)
-        if row.is_late():  # Nobody has stored that yet.
+        if row.is_late():  # The deadline has passed, but the task is not marked as expired yet.
             return replace(as_task(row), state=states.EXPIRED, reason=states.DEADLINE_REACHED, ended_at=row.deadline)
         return None
 
     def with_retries(self, tasks: Sequence[Task]) -> list[Task]:
-        """Add `retried_as` to tasks."""
+        """Return the tasks with `retried_as` filled in for those that were retried."""
         ended = [task for task in tasks if task.state in states.TASK_ENDED and task.state != states.DONE]
         if not ended:
             return list(tasks)
@@ -55,12 +58,12 @@ class LookupRepository(Repository):
         return [replace(task, retried_as=new) if (new := retried_as.get(task.task_id)) else task for task in tasks]
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Whether any task of these queues is open. A question is in no queue."""
+        """Return whether any task in these queues is open. Questions do not count, as they belong to no queue."""
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
     def running_ids(self, task_ids: Sequence[str]) -> set[str]:
-        """Return those of these tasks that are running."""
+        """Return the subset of `task_ids` whose tasks are running."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         state = sa.select(tasks.c.state).where(tasks.c.number == inbox.c.number).scalar_subquery()
@@ -78,7 +81,11 @@ class LookupRepository(Repository):
         )
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
-        """Return the name of who acts on a task. Raises Unauthorized for a principal that may not (clause 6.6)."""
+        """Return the name to record for an action on a task, after checking that `by` is authorized (clause 6.6).
+
+        Raises Unauthorized if `by` is an `AuthContext` whose principal is neither the task's sender nor an operator.
+        With `may_be_recipient`, the recipient of the task's reply is accepted too.
+        """
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)
         principal = checked_text(by.principal, "by")
@@ -89,9 +96,10 @@ class LookupRepository(Repository):
         return principal
 
     def task_id_of(self, identity: str, by: Actor) -> str:
-        """Return the id of the task that a caller means: by a task id, or else by the id of a message of its own.
+        """Convert `identity`, which is either a task id or one of the caller's own message ids, to a task id.
 
-        A name in `by` only says who acts. The sender is the principal of an `AuthContext`, or of the settings.
+        A message id is looked up for the principal in `by` if that is an `AuthContext`, and otherwise for the principal
+        in the settings. A plain name in `by` does not affect the lookup.
         """
         sender = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
         if sender is None or not is_text_key(identity):
@@ -111,20 +119,23 @@ class LookupRepository(Repository):
         return self.stored_batch([task_id]).get(task_id) if is_text_key(task_id) else None
 
     def existing(self, task_id: str) -> StoredTaskRow:
-        """Return the same for a task that must exist. Raises NotFound."""
+        """Return the row of a task, with its message and its result. Raises NotFound if the task does not exist."""
         row = self.stored(task_id)
         if row is None:
             raise NotFound(task_id)
         return row
 
     def stored_batch(self, task_ids: Sequence[str]) -> dict[str, StoredTaskRow]:
-        """Return such rows by task id."""
+        """Return the rows of the given tasks, with their messages and results, keyed by task id."""
         tasks = tasks_by_id(self.tables, is_one=len(task_ids) == 1)
         rows = self.fetch(StoredTaskRow, tasks, **among_parameter("task_ids", task_ids))
         return {row.task_id: row for row in rows}
 
     def request_of(self, task_id: str) -> StoredTaskRow:
-        """Return the outermost task that waits, or has waited, for a call."""
+        """Return the top-level task that a call belongs to, by following its callers upwards.
+
+        If the task has no caller, return the task itself.
+        """
         outermost = self.existing(task_id)
         while outermost.caller_id is not None:
             outermost = self.existing(outermost.caller_id)

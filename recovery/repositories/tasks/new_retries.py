@@ -1,4 +1,4 @@
-"""Store the tasks of retries, with the checkpoints and steps that they take over, and the retries of their calls."""
+"""Create the new task for a retry: copy the old task's checkpoint and steps, and retry its unfinished calls."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ from recovery.repositories.unit import Unit
 from recovery.repositories.workflows.approval_questions import ApprovalQuestionRepository
 
 CancelCalls = Callable[[Sequence[TaskRow], str | None], None]
-"""`cancel_calls(rows, by)` cancels the open ones among locked calls."""
+"""The type of the callback `cancel_calls(rows, by)`, which cancels the locked calls that are still open."""
 
 
 @dataclass(frozen=True)
 class Retry:
-    """Who retries, why, and with how much time. Without `expires_in`, clause 5.8 decides."""
+    """The options of a retry: who requested it, why, and the number of seconds until its deadline.
+
+    Clause 5.8 defines the default for `expires_in`.
+    """
 
     by: str | None = None
     why: str | None = None
@@ -38,10 +41,10 @@ class Retry:
 
 
 class NewRetryRepository(Repository):
-    """Creates retries that were already allowed.
+    """Creates retries. The caller must already have checked that they are allowed.
 
-    It is given `cancel_calls` because endings and retries need each other: an end passes its key on, perhaps to a
-    retry, which ends the calls that it replaces.
+    `cancel_calls` is passed in to break a circular dependency with `EndingRepository`. Ending a task can unblock a
+    retry that has the same key, and that retry then cancels the calls that it replaces.
     """
 
     def __init__(self, unit: Unit, cancel_calls: CancelCalls) -> None:
@@ -58,12 +61,16 @@ class NewRetryRepository(Repository):
         retry: Retry,
         caller: StoredTaskRow | None = None,
     ) -> None:
-        """Create a task for each locked row, in the order of the rows. Calls come with their new caller."""
+        """Create a retry of each locked task, in the order given. When retrying calls, pass their new `caller`."""
         stored = self.lookups.stored_batch([row.task_id for row in rows])
-        spans = self._spans(stored.values()) if caller is None else self._call_spans(stored.values(), caller)
+        expiry_seconds = (
+            self._expiry_seconds(stored.values())
+            if caller is None
+            else self._call_expiry_seconds(stored.values(), caller)
+        )
         messages: dict[int, NewMessage] = {}
         for row in rows:
-            expires_in = spans[row.task_id] if retry.expires_in is None else retry.expires_in
+            expires_in = expiry_seconds[row.task_id] if retry.expires_in is None else retry.expires_in
             message = messages[row.number] = retried(stored[row.task_id], expires_in)
             message.run_at = plans[row.task_id].start_time()
             message.caller = caller
@@ -80,7 +87,10 @@ class NewRetryRepository(Repository):
                 self._continue_steps(plan, self.lookups.existing(messages[plan.task.number].task_id), retry)
 
     def continue_unblocked(self, numbers: Sequence[int]) -> None:
-        """Retry the calls of tasks that have just got their key. Only a retry has steps by then."""
+        """Retry the unfinished calls of tasks that were blocked by a key and have just been unblocked.
+
+        This affects only retries, because no other task has steps before its first run.
+        """
         inbox = self.tables.inbox
         for number, calls in self.steps.last_calls(numbers).items():
             task_id = self.execute(sa.select(inbox.c.task_id).where(inbox.c.number == number)).scalar_one()
@@ -89,21 +99,27 @@ class NewRetryRepository(Repository):
                 self._resume_calls(calls, Retry(), new)
 
     def continue_approved(self, new: StoredTaskRow) -> None:
-        """Retry the calls that have waited for the approval of a retry."""
+        """Retry the unfinished calls of the retry `new`, now that a person has approved it."""
         self.retry_calls(self.steps.last_calls([new.number]).get(new.number, []), Retry(), new)
 
     def _resume_calls(self, calls: Sequence[str], retry: Retry, new: StoredTaskRow) -> None:
-        """No worker stands before these calls. So if the work has needed an approval, the retry itself asks again."""
+        """Retry the unfinished calls of the retry `new`, or ask for approval first if the retried task needed it.
+
+        The approval is requested here because the calls are sent before any worker claims `new` and could check it.
+        """
         questions = ApprovalQuestionRepository(self.unit)
         asked = questions.before_retry(new) if calls else None
         if asked is None or all(row.state == states.DONE for row in self.leases.lock_latest(calls).values()):
             self.retry_calls(calls, retry, new)
             return
-        self._cancel_below(calls, retry.by)
+        self._cancel_recursively(calls, retry.by)
         questions.ask(new, asked.question.sender, asked.question.queue, kind=Kind.HOLDS_CALLS)
 
     def retry_calls(self, calls: Sequence[str], retry: Retry, caller: StoredTaskRow) -> None:
-        """Retry those calls in a task's steps that are not done, and suspend the task while they are open."""
+        """Retry each of `calls` that is not done, and suspend `caller` if it then has open calls.
+
+        The caller's steps are updated to refer to the new calls.
+        """
         latest = self.leases.lock_latest(calls)
         if unfinished := [row for row in latest.values() if row.state != states.DONE]:
             self.cancel_calls(unfinished, retry.by)
@@ -120,29 +136,40 @@ class NewRetryRepository(Repository):
 
     def _continue_steps(self, plan: RetryPlan, new: StoredTaskRow, retry: Retry) -> None:
         self.steps.copy(plan, new.number)
-        if new.state == states.BLOCKED:  # Its calls must not run before its turn: see `continue_unblocked`.
-            self._cancel_below(plan.resumed_calls(), retry.by)
+        if new.state == states.BLOCKED:  # Its calls must not run until it gets its key. See `continue_unblocked`.
+            self._cancel_recursively(plan.resumed_calls(), retry.by)
         elif new.state in states.TASK_OPEN:
             self._resume_calls(plan.resumed_calls(), Retry(retry.by, retry.why), new)
 
-    def _cancel_below(self, calls: Sequence[str], by: str | None) -> None:
-        """Cancel those calls that are still open, and theirs."""
+    def _cancel_recursively(self, calls: Sequence[str], by: str | None) -> None:
+        """Cancel the given calls if they are still open, and recursively the calls that they made."""
         if unfinished := [row for row in self.leases.lock_latest(calls).values() if row.state != states.DONE]:
             self.cancel_calls(unfinished, by)
             below = self.steps.last_calls([row.number for row in unfinished])
-            self._cancel_below([call for calls in below.values() for call in calls], by)
+            self._cancel_recursively([call for calls in below.values() for call in calls], by)
 
-    def _spans(self, rows: Collection[StoredTaskRow]) -> dict[str, float]:
-        """Return how many seconds each retry gets: 7 days, or as many as the task or its first one had."""
+    def _expiry_seconds(self, rows: Collection[StoredTaskRow]) -> dict[str, float]:
+        """Return the default `expires_in` for the retry of each task, in seconds, keyed by task id.
+
+        A retry gets as much time as the task had, and at least 7 days. If the task is itself a retry, the new one also
+        gets at least as much time as the original task had.
+        """
         first_ids = {row.task_id: first_task_id(row) for row in rows}
         earlier = [first_id for task_id, first_id in first_ids.items() if first_id != task_id]
         firsts = self.lookups.stored_batch(earlier) if earlier else {}
         return {
-            row.task_id: max(EXPIRES_IN, _span(row), _span(firsts.get(first_ids[row.task_id], row))) for row in rows
+            row.task_id: max(
+                EXPIRES_IN, _seconds_allowed(row), _seconds_allowed(firsts.get(first_ids[row.task_id], row))
+            )
+            for row in rows
         }
 
-    def _call_spans(self, calls: Collection[StoredTaskRow], new_caller: StoredTaskRow) -> dict[str, float]:
-        """A call that had a deadline of its own gets as much time again, and any other as much as its caller."""
+    def _call_expiry_seconds(self, calls: Collection[StoredTaskRow], new_caller: StoredTaskRow) -> dict[str, float]:
+        """Return the default `expires_in` for the retry of each call, in seconds, keyed by task id.
+
+        A call whose deadline was earlier than its caller's gets the same amount of time again. Any other call gets as
+        much time as the new caller.
+        """
         callers = self.lookups.stored_batch(list({str(call.caller_id) for call in calls}))
         return {
             call.task_id: call.deadline - call.received_at
@@ -152,7 +179,7 @@ class NewRetryRepository(Repository):
         }
 
     def _copy_checkpoints(self, new_ids: dict[int, str]) -> None:
-        """`new_ids` has the id of each retry by the number of the old task."""
+        """Copy the checkpoints of tasks to their retries. `new_ids` maps each old task's number to its retry's id."""
         checkpoints = self.tables.checkpoints
         old = sa.select(checkpoints).where(is_among(checkpoints.c.number, "numbers", is_one=len(new_ids) == 1))
         rows = self.execute(old, **among_parameter("numbers", list(new_ids)))
@@ -161,20 +188,24 @@ class NewRetryRepository(Repository):
         self.insert(checkpoints, [{"number": row.number, "data": data[row.task_id]} for row in retries])
 
 
-def _span(row: StoredTaskRow) -> float:
-    """Once a task has been claimed, its row no longer says when it first became claimable."""
+def _seconds_allowed(row: StoredTaskRow) -> float:
+    """Return the number of seconds that a task had until its deadline.
+
+    This is measured from `available_at` if the task was never claimed. Otherwise it is measured from the time of
+    receipt, because `available_at` may have been overwritten.
+    """
     return float(row.deadline - (row.available_at if row.claimed_at is None else row.received_at))
 
 
 class RetriedStepRepository(Repository):
-    """Tasks are named by their numbers."""
+    """Reads, copies and updates workflow steps for retries. Tasks are identified by their row numbers."""
 
     def last_calls(self, numbers: Sequence[int]) -> dict[int, list[str]]:
-        """Return the task ids of the calls in the last step of each task that has any."""
+        """Return the ids of the calls in each task's last step, keyed by task number. Tasks with none are omitted."""
         steps = self.tables.steps
         other = self.tables.steps.alias("other")
         last = sa.select(sa.func.max(other.c.step)).where(other.c.number == steps.c.number).scalar_subquery()
-        items = sa.select(steps.c.number, steps.c.called).where(self._of(numbers), steps.c.step == last)
+        items = sa.select(steps.c.number, steps.c.called).where(self._belongs_to(numbers), steps.c.step == last)
         calls: dict[int, list[str]] = {}
         for row in self.execute(items.order_by(steps.c.number, steps.c.item), **among_parameter("numbers", numbers)):
             if row.called:
@@ -182,12 +213,12 @@ class RetriedStepRepository(Repository):
         return calls
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
-        """Return the tasks with steps from whose chain `purge` has begun to delete calls."""
+        """Return the numbers of the given tasks that have steps, and whose chain has lost a call to `purge`."""
         steps = self.tables.steps
         inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)
         is_first = (steps.c.step == FIRST_STEP) & (steps.c.item == 0)
-        stepped = sa.select(steps.c.number, root.label("root")).where(self._of(numbers), is_first)
+        stepped = sa.select(steps.c.number, root.label("root")).where(self._belongs_to(numbers), is_first)
         rows = self.execute(stepped, **among_parameter("numbers", numbers)).all()
         return {row.number for row in rows if self._has_deleted_call(row.root)}
 
@@ -196,11 +227,17 @@ class RetriedStepRepository(Repository):
         inbox = self.tables.inbox
         chain = self.execute(sa.select(inbox.c.number, inbox.c.task_id).where(inbox.c.root == root)).all()
         numbers = [root, *(row.number for row in chain)]
-        called = self.execute(sa.select(steps.c.called).where(self._of(numbers)), **among_parameter("numbers", numbers))
+        called = self.execute(
+            sa.select(steps.c.called).where(self._belongs_to(numbers)), **among_parameter("numbers", numbers)
+        )
         return bool(set(called.scalars()) - {None, *(row.task_id for row in chain)})
 
     def copy(self, plan: RetryPlan, new: int) -> None:
-        """Give a retry the steps of its plan: those up to the failed one as they are, and the kept ones after them."""
+        """Copy the steps of the plan's task to its retry, whose row number is `new`.
+
+        Steps up to the failed one keep their numbers. Later steps that the plan keeps get negative numbers, and those
+        that it forgets are not copied.
+        """
         steps = self.tables.steps
         places = {number: -place for place, number in enumerate(plan.kept, 1)}
         rows = self.execute(sa.select(steps).where(steps.c.number == plan.task.number)).all()
@@ -214,7 +251,7 @@ class RetriedStepRepository(Repository):
         self.insert(steps, copies)
 
     def replace_calls(self, number: int, calls: Mapping[str, str]) -> None:
-        """Let the steps of a task name other calls. `calls` has the new task ids by the old ones."""
+        """Update a task's steps to refer to different calls. `calls` maps old task ids to new ones."""
         steps = self.tables.steps
         rows = self.execute(sa.select(*steps.c["step", "item", "called"]).where(steps.c.number == number))
         changes = [
@@ -226,5 +263,5 @@ class RetriedStepRepository(Repository):
             is_item = (steps.c.step == sa.bindparam("at_step"), steps.c.item == sa.bindparam("at_item"))
             self.connection.execute(sa.update(steps).where(steps.c.number == number, *is_item), changes)
 
-    def _of(self, numbers: Sequence[int]) -> sa.ColumnElement[bool]:
+    def _belongs_to(self, numbers: Sequence[int]) -> sa.ColumnElement[bool]:
         return is_among(self.tables.steps.c.number, "numbers", is_one=len(numbers) == 1)

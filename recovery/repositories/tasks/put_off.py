@@ -1,4 +1,4 @@
-"""Tasks that workers have put off in a pause, and how `unpause` reaches them and their workers (clause 4.17)."""
+"""Track the tasks that a paused worker has put off (postponed), and free them on `unpause` (clause 4.17)."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from recovery.storage.schema import Tables, in_state
 
 
 class PutOffRepository(Repository):
-    """Frees tasks that were put off, and counts the calls of `unpause`, which paused workers watch."""
+    """Makes postponed tasks claimable again, and maintains the `unpause` counters that paused workers poll."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
-        """Tell the queue's workers to end their pauses."""
+        """Increment the queue's unpause counter, which signals its workers to end their pauses."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
@@ -28,18 +28,18 @@ class PutOffRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
 
     def free(self, queue: str) -> bool:
-        """Make the tasks that pauses have put off in a queue claimable. Return False if there were none."""
+        """Make a queue's tasks claimable now if a paused worker postponed them. Return False if there were none."""
         tasks = self.tables.tasks
         numbers = sa.select(tasks.c.number).where(
             is_put_off(self.tables, Kind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
         )
         locked = numbers.with_for_update(key_share=True, skip_locked=True).correlate(None).scalar_subquery()
-        # The time at which each was put off keeps them in order.
+        # Using the time at which each task was postponed preserves their order.
         update = sa.update(tasks).where(is_any(tasks.c.number, locked)).values(available_at=tasks.c.claimed_at)
         return self.execute(update).rowcount > 0
 
     def unpauses(self, queues: Sequence[str]) -> tuple[Unpauses, ...]:
-        """Return how often each queue was unpaused."""
+        """Return the number of times that `unpause` was called for each queue."""
         journal = self.tables.journal
         is_wanted = journal.c.subject.in_([UNPAUSE + queue for queue in queues])
         rows = self.execute(sa.select(journal.c.subject, journal.c.attempt).where(journal.c.number == 0, is_wanted))
@@ -47,7 +47,10 @@ class PutOffRepository(Repository):
         return tuple(Unpauses(queue, counts.get(UNPAUSE + queue, 0)) for queue in queues)
 
     def forget_previous(self, rows: Sequence[TaskRow]) -> None:
-        """For locked tasks that are put off again, delete the entry of the last time. A pause can last for days."""
+        """Delete the journal entry for the previous postponement of each locked task that is being postponed again.
+
+        A pause can last for days, so these entries would otherwise pile up.
+        """
         journal = self.tables.journal
         previous = sa.delete(journal).where(
             journal.c.number == sa.bindparam("task"),
@@ -59,7 +62,7 @@ class PutOffRepository(Repository):
 
 
 def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
-    """Select a column of the journal entry that says how the last claim on a pending task ended."""
+    """Select a column of the journal entry that records how a pending task's last claim ended."""
     tasks = tables.tasks
     journal = tables.journal
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
@@ -67,6 +70,9 @@ def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
 
 
 def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
-    """Whether a task is pending because its last worker gave it back for this reason, without running it."""
+    """Return a condition that is true for a pending task that its last worker released without running it.
+
+    `kind` is the kind of journal entry that the release must have, such as `Kind.FUNCTION_PAUSED`.
+    """
     was_given_back = in_state(tables.tasks, states.PENDING) & tables.tasks.c.last_error.is_not(None)
     return was_given_back & (of_last_attempt(tables, "kind") == str(kind))

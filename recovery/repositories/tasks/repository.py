@@ -1,4 +1,7 @@
-"""`TaskRepository`: what users call to claim, end and read tasks. The modules beside it have the rules and the SQL."""
+"""`TaskRepository`, the public API for claiming, ending and reading tasks.
+
+It delegates to the other modules in this package, which contain the rules and the SQL.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,9 @@ class TaskRepository(PublicRepository):
         """
         checked = checked_finish(claim, result, self.settings.result_bytes_max)
         item = Finish(*checked, following_messages(then, claim.task_id, self.settings) if then else ())
-        if then:  # Its messages may wait for locks, which would hold up the other calls of a shared transaction.
+        # Use a separate transaction: follow-up messages may wait for locks, which would delay the other calls in a
+        # shared one.
+        if then:
             (verdict,) = self._units.write(lambda unit: _finish(unit, [item]), repeatable=True)
         else:
             verdict = self._units.write_item(_finish, item)
@@ -172,7 +177,7 @@ class TaskRepository(PublicRepository):
         row = self._units.write(lambda unit: CancellationRepository(unit).cancel_latest(task_id, by, why))
         if row is not None and row.state == states.SUSPENDED:
             name = by.principal if isinstance(by, AuthContext) else self.settings.acting_principal(by)
-            with suppress(RecoveryError):  # The task is cancelled, and the sweep does the rest.
+            with suppress(RecoveryError):  # The task itself is cancelled. If this fails, the sweep cancels its calls.
                 cancel_calls(self._units, [row.number], name)
         return row is not None
 
@@ -286,7 +291,7 @@ class TaskRepository(PublicRepository):
         return self._units.read(lambda unit: LookupRepository(unit).has_open(queues), by_index=True)
 
     def _list(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
-        # `RemoteQueue` reuses `tasks` with a `_list` of its own.
+        # This is a separate method so that `RemoteQueue` can reuse `tasks` with its own `_list`.
         return self._units.read(
             lambda unit: ListRepository(unit).tasks(wanted, newest=newest, limit=limit, after=after)
         )

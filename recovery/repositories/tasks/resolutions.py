@@ -1,4 +1,4 @@
-"""A person settles a task that has ended without a result (clauses 5.10 and 11.26): gives it one, or closes it."""
+"""Resolve a task that ended without a result, by supplying a result or closing it (clauses 5.10 and 11.26)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from recovery.repositories.unit import Unit
 
 
 class ResolutionRepository(Repository):
-    """Resolves requests and calls."""
+    """Implements `Queue.resolve`, for both top-level tasks and calls."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -32,8 +32,8 @@ class ResolutionRepository(Repository):
         self.retries = RetryRepository(unit)
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
-        """Give a task a result, in canonical JSON, or close it if that is None."""
-        name = self._operator(by)
+        """Give a task the `result`, which is canonical JSON. If `result` is None, close the task instead."""
+        name = self._checked_operator(by)
         reason = None if why is None else safe_text(why)
         named = self.lookups.existing(task_id)
         # As in a retry, the request is locked before its calls.
@@ -54,7 +54,7 @@ class ResolutionRepository(Repository):
             return Resolved(request.task_id, duplicate=False)
         return Resolved(self._give_result(request, result, name, reason), duplicate=False)
 
-    def _operator(self, by: Actor) -> str | None:
+    def _checked_operator(self, by: Actor) -> str | None:
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)
         if checked_text(by.principal, "by") not in self.settings.operators:
@@ -89,7 +89,7 @@ class ResolutionRepository(Repository):
             )
         task_id = self._give_result(row, result, by, why)
         others = self._failed_calls(request)
-        if others or request.state == states.CANCELLED:  # No result undoes a cancel.
+        if others or request.state == states.CANCELLED:  # Giving a call a result never restarts a cancelled request.
             return Resolved(task_id, duplicate=False, failed_calls=tuple(others))
         outcome = self.retries.retry(request.task_id, by, why, None, even_if_spent=True)
         return Resolved(task_id, duplicate=False, request=outcome.task_id, warnings=outcome.warnings)
@@ -99,7 +99,7 @@ class ResolutionRepository(Repository):
         return [call.task.task_id for call in plan.failed_calls()]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
-        """Store a retry of a locked task that is done at once, and return its id."""
+        """Create a retry of a locked task that is already done with `result`, and return the retry's id."""
         old = self.lookups.existing(row.task_id)
         message = retried(old, EXPIRES_IN)
         message.result = result

@@ -1,4 +1,4 @@
-"""Retries: a new task does the work of one that has ended. The old task stays as it is."""
+"""Validate and perform retries. A retry is a new task that repeats an ended task, which is left unchanged."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from recovery.repositories.unit import Unit
 
 
 class RetryRepository(Repository):
-    """Decides which tasks may be retried, and by whom."""
+    """Retries tasks, after checking that each can be retried and that the principal is authorized."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -34,7 +34,7 @@ class RetryRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def retry(self, task_id: str, by: Actor, why: str | None, expires_in: Duration | None, **options: Any) -> Retried:
-        """Create a new task from one that ended, but was not done. The options are those of `retry_batch`."""
+        """Retry one task, and raise an error if that is refused. `options` are passed on to `retry_batch`."""
         (outcome,) = self.retry_batch([task_id], by, why, expires_in, **options)
         if isinstance(outcome, RecoveryError):
             raise outcome
@@ -53,10 +53,11 @@ class RetryRepository(Repository):
         budget_usd: float | None = None,
         even_if_spent: bool = False,
     ) -> list[Retried | RecoveryError]:
-        """Retry tasks (clauses 5.8 and 5.9). Return the ack of each, or why it was refused.
+        """Retry tasks (clauses 5.8 and 5.9). For each task, return a `Retried` or the error that prevented the retry.
 
-        With `is_bulk`, a closed task is refused. With `only_named`, a task whose retry has also ended is refused.
-        A task whose request has spent its budget is refused unless `even_if_spent` is set.
+        With `is_bulk`, a task that `resolve` closed is refused. With `only_named`, a task is refused if it was already
+        retried and that retry has also ended. A task whose request has spent its budget is refused unless
+        `even_if_spent` is set.
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
         if expires_in is not None:
@@ -80,7 +81,7 @@ class RetryRepository(Repository):
             if row is None:
                 outcomes.append(NotFound(task_id))
             elif row.caller is not None:
-                outcomes.append(self._refusal_of_call(row))
+                outcomes.append(self._call_retry_error(row))
             elif row.state in states.TASK_OPEN:
                 outcomes.append(Retried(STORED, row.task_id, duplicate=True))
                 accepted.append(roots[row.number])
@@ -91,10 +92,10 @@ class RetryRepository(Repository):
             ):
                 outcomes.append(refusal)
             elif (cost := costs.get(roots[row.number])) and cost.is_spent and not even_if_spent:
-                outcomes.append(_refusal_of_spent(row, cost))
+                outcomes.append(_spent_budget_error(row, cost))
             else:
                 plan = plans[row.task_id]
-                self._check_right(plan, by)
+                self._check_permission(plan, by)
                 outcomes.append(
                     Retried(STORED, retry_id(row.sender, row.task_id), row.task_id in ended, plan.warnings())
                 )
@@ -108,7 +109,10 @@ class RetryRepository(Repository):
         return outcomes
 
     def lock_settled(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Like `TaskLeases.lock_latest`, after those tasks are updated that are overdue."""
+        """Lock the latest retry of each task, update any that are overdue, and return the up-to-date rows.
+
+        The result has the same form as that of `TaskLeases.lock_latest`.
+        """
         latest = self.leases.lock_latest(task_ids)
         if overdue := {row.number: row for row in latest.values() if row.is_overdue()}:
             self.endings.update_overdue(list(overdue.values()))
@@ -118,7 +122,10 @@ class RetryRepository(Repository):
     def _requests_of(
         self, rows: Sequence[NamedTaskRow], budget_usd: float | None
     ) -> tuple[dict[int, int], dict[int, RequestCost]]:
-        """Return the root of each task by its number, and the costs of those requests that would have a budget."""
+        """Return two mappings: from task number to request root, and from request root to the request's cost.
+
+        Only requests with a budget have a cost. If `budget_usd` is given, it is used as the budget of every request.
+        """
         budgets = BudgetRepository(self.unit)
         requests = budgets.requests_of([row.number for row in rows])
         limits = {row.root: budget_usd or row.budget_usd for row in requests if budget_usd or row.budget_usd}
@@ -127,13 +134,13 @@ class RetryRepository(Repository):
     def _is_operator(self, by: Actor) -> bool:
         return not isinstance(by, AuthContext) or by.principal in self.settings.operators
 
-    def _check_right(self, plan: RetryPlan, by: Actor) -> None:
+    def _check_permission(self, plan: RetryPlan, by: Actor) -> None:
         if not isinstance(by, AuthContext) or self._is_operator(by):
             return
         if refusal := plan.refusal_for(by.principal):
             raise refusal
 
-    def _refusal_of_call(self, call: IdentifiedTaskRow) -> WrongState:
+    def _call_retry_error(self, call: IdentifiedTaskRow) -> WrongState:
         request = self.lookups.request_of(call.task_id)
         return WrongState(
             "A call or question cannot be retried by itself, since its caller may have acted on its outcome. "
@@ -142,7 +149,11 @@ class RetryRepository(Repository):
 
 
 def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) -> WrongState | None:
-    """Say why a bulk retry leaves a task alone: it is closed, or it is not the one that was confirmed."""
+    """Return the error that explains why a bulk retry skips a task, or None if it does not skip it.
+
+    `is_closed` means that `resolve` closed the task. `is_other` means that the task is a newer retry of the one that
+    the user confirmed.
+    """
     if not (is_closed or is_other):
         return None
     name = own_message_id(task.message_id)
@@ -151,7 +162,7 @@ def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) ->
     return WrongState(f"Message {name!r} {why}, so a bulk retry skips it. To retry it, run: {command}")
 
 
-def _refusal_of_spent(row: NamedTaskRow, cost: RequestCost) -> WrongState:
+def _spent_budget_error(row: NamedTaskRow, cost: RequestCost) -> WrongState:
     amounts = (
         f"its request has cost {dollars(cost.usd or 0)}, which uses up a budget of {dollars(cost.budget_usd or 0)}"
     )

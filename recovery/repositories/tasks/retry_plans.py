@@ -1,4 +1,7 @@
-"""What a retry of a task would do with its steps (clause 11.8): the one answer for `retry`, its warnings and rights."""
+"""Work out which steps and calls a retry would keep, forget or repeat (clause 11.8).
+
+The retry itself, its warnings and its permission check all use the same plan, so that they always agree.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from recovery.repositories.rows import NumberedRow, Row, TaskRow
 
 
 class PlannedTaskRow(NumberedRow):
-    """What a plan needs of its task."""
+    """The task columns that a `RetryPlan` needs."""
 
     task_id: str
     sender: str
@@ -37,7 +40,7 @@ class PlannedTaskRow(NumberedRow):
 
 
 class DoneCallRow(Row):
-    """A call that is done."""
+    """A call (a task that a workflow step sent) that finished successfully."""
 
     task_id: str
     message_id: str
@@ -46,7 +49,7 @@ class DoneCallRow(Row):
 
 
 class StepRow(Row):
-    """A step, or one of its calls with the `state` of that."""
+    """A workflow step, or one call within a step. `state` is the state of the called task, if there is one."""
 
     step: int
     item: int
@@ -58,14 +61,17 @@ class StepRow(Row):
 
 
 class PlannedStepRow(StepRow, NumberedRow):
-    """The same with the number of the task that has taken it."""
+    """A `StepRow` that also has its task's number, and whether the step is a cleanup."""
 
     is_cleanup: bool | None
 
 
 @dataclass(eq=False)
 class RetryPlan:
-    """A task that has ended, with its steps and its journal. `calls` has those of its calls that would run again."""
+    """Describes what retrying an ended task would do, based on its steps and journal entries.
+
+    `calls` contains the plans for the task's calls that would run again.
+    """
 
     task: PlannedTaskRow
     steps: list[PlannedStepRow]
@@ -73,59 +79,77 @@ class RetryPlan:
     from_start: bool
     calls: list[RetryPlan] = field(default_factory=list)
     stepless_calls: list[DoneCallRow] = field(default_factory=list)
-    """Release 688dd75 has deleted their steps."""
+    """The task's done calls that no step refers to, because release 0.1.0 (schema 0011) deleted their steps."""
 
     def noted(self, kind: Note) -> set[int]:
-        """Return the numbers of the steps that have this note."""
+        """Return the numbers of the steps that have a note of this kind in the journal."""
         return {entry.fence for entry in self.entries if entry.subject == kind}
 
     @cached_property
     def resume_at(self) -> int:
-        """The step whose calls are retried at once: the one whose failure was not caught, else the last."""
+        """The number of the step at which the retry resumes. Its unfinished calls are retried immediately.
+
+        This is the step whose failure the handler did not catch or, if there is none, the last step.
+        """
         return max(self.noted(Note.FAILED) or [0, *(row.step for row in self.steps)])
 
     @cached_property
     def anew(self) -> set[int]:
-        """The steps after that one which the retry forgets. A name says that a step must not run twice."""
+        """The numbers of the steps that the retry forgets: the unnamed cleanup steps after `resume_at`.
+
+        Named steps are never included, because naming a step means that it must not run twice.
+        """
         named = {row.step for row in self.steps if row.name is not None}
         return {number for number in self.noted(Note.CLEANUP) - named if number > self.resume_at}
 
     @cached_property
     def kept(self) -> list[int]:
-        """The other steps after it, and those that earlier retries have kept, in order."""
+        """The numbers of the steps that the retry keeps for later reuse, in order.
+
+        These are the steps after `resume_at` that are not forgotten, plus the steps that earlier retries kept.
+        """
         later = {row.step for row in self.steps if not 0 < row.step <= self.resume_at}
         return sorted(later - self.anew, key=step_order)
 
     def resumed_calls(self) -> list[str]:
-        """Return the task ids of the calls of the step at which the retry goes on."""
+        """Return the task ids of the calls in the step at which the retry resumes."""
         return [row.called for row in self.steps if row.step == self.resume_at and row.called]
 
     def is_forgotten(self, step: int) -> bool:
-        """Whether the retry would take a step as if it had never been taken."""
+        """Return whether the retry discards this step, so that the step would run again from scratch."""
         return self.from_start or step in self.anew
 
     def was_retried(self) -> bool:
-        """Whether a later task has the work. A call whose caller was not retried has been given a result."""
+        """Return whether the task has already been retried.
+
+        This is also true for a call that `resolve` gave a result, even if its caller was not retried.
+        """
         return any(entry.subject == RETRY for entry in self.entries)
 
     def is_closed(self) -> bool:
-        """Whether a person has settled the case without a result."""
+        """Return whether a person closed the task with `resolve`, without giving it a result."""
         return any(entry.subject == RESOLVE for entry in self.entries)
 
     def start_time(self) -> float | None:
-        """Return the time that a delay, a sleep or `Later` has set for the task. A backoff does not count."""
+        """Return the earliest time at which the retry may start, or None if it may start immediately.
+
+        The retry inherits a start time that was set by a delay, a sleep or `Later`, but not one set by a backoff.
+        """
         attempts = [entry for entry in self.entries if entry.subject == TASK]
         is_set = not attempts or kind_of(max(attempts, key=lambda entry: entry.fence)) in (Kind.RELEASED, Kind.SLEPT)
         return float(self.task.available_at) if is_set and not (self.from_start and self.steps) else None
 
     def walk(self) -> Iterator[RetryPlan]:
-        """Yield this plan, and all below it."""
+        """Yield this plan and, recursively, the plans of its calls."""
         yield self
         for call in self.calls:
             yield from call.walk()
 
     def failed_calls(self) -> list[RetryPlan]:
-        """Return the calls that have failed for this task by themselves, and not for a call of their own."""
+        """Return the plans of the calls, at any depth, that are the root causes of this task's failure.
+
+        If a call failed only because one of its own calls failed, the inner call is returned instead.
+        """
         failed = []
         for call in self.calls:
             if not call.from_start:
@@ -133,21 +157,30 @@ class RetryPlan:
         return failed
 
     def has_failed_for_a_call(self) -> bool:
-        """Whether a call of the step at which the retry goes on has ended without a result."""
+        """Return whether the step at which the retry resumes has a call that is not done."""
         return any(row.step == self.resume_at and row.state not in (None, states.DONE) for row in self.steps)
 
     def uncertain_calls(self) -> list[PlannedTaskRow]:
-        """Return the calls, at any depth, that would run again although they had begun their only attempt."""
+        """Return the calls, at any depth, that a retry would repeat even though they may run only once.
+
+        These are the calls with `max_attempts=1` whose attempt had already started.
+        """
         limited = (plan.task for plan in self.walk() if plan is not self and plan.task.max_attempts == 1)
         return [call for call in limited if call.attempts]
 
     def cancellers(self) -> set[str]:
-        """Return who has cancelled the task or one of those calls, directly. Nobody's name is the empty one."""
+        """Return the names of everyone who cancelled the task, or a call that the retry would repeat.
+
+        Cancellations that cascaded from a caller are ignored. An anonymous cancellation appears as an empty string.
+        """
         cancels = (entry for plan in self.walk() for entry in plan.entries if entry.subject == CANCEL)
         return {entry.owner for entry in cancels if entry.kind != Kind.CASCADE}
 
     def refusal_for(self, principal: str) -> Unauthorized | None:
-        """Say why a sender that is no operator may not retry its own task (clause 6.15), or None if it may."""
+        """Return the error to raise if only an operator may retry this task (clause 6.15), and otherwise None.
+
+        `principal` is the task's sender, and is not an operator.
+        """
         if self.task.state == states.HOP_LIMIT:
             reason = "The task has reached the hop or chain limit."
         elif self.cancellers() - {principal}:
@@ -159,7 +192,7 @@ class RetryPlan:
         return Unauthorized(f"{reason} Only an operator may retry it.")
 
     def warnings(self) -> tuple[str, ...]:
-        """Say what the retry may repeat or leave out."""
+        """Return warnings about the work that the retry may repeat or skip."""
         uncertain = self.uncertain_calls()
         warnings = [only_attempt_warning([self._title_of(call) for call in uncertain])] if uncertain else []
         if self.from_start and (count := len({row.step for row in self.steps})):
@@ -184,24 +217,29 @@ class RetryPlan:
             yield f"the task {how} while it ran, so a retry may repeat what it was doing"
         elif task.state == states.FAILED and task.max_attempts == task.attempts == 1 and not self.noted(Note.FAILED):
             yield "the task had begun its only attempt, so a retry may repeat its effect"
-        yield from self._unstored_functions()
+        yield from self._unstored_once_warnings()
         if self.stepless_calls:
             calls = "; ".join(sorted(call_title(call.queue, call.task_id) for call in self.stepless_calls))
             yield f"these calls are done, but their steps were not kept, so a retry may repeat them: {calls}"
         if self.from_start:
             return
         if task.state == states.FAILED and not self.noted(Note.FAILED) and (caught := self._caught_failures()):
-            yield f"a retry does not repeat these calls, whose failure the handler has caught: {self._listed(caught)}"
+            steps = self._step_list(caught)
+            yield f"a retry does not repeat these calls, whose failure the handler has caught: {steps}"
         if self.kept:
-            yield f"a retry keeps these later steps, and does not redo what they undid: {self._listed(self.kept)}"
+            yield f"a retry keeps these later steps, and does not redo what they undid: {self._step_list(self.kept)}"
         if cleanups := sorted({row.step for row in self.steps if row.is_cleanup} - self.anew - set(self.kept)):
-            yield f"a retry keeps these cleanups, and does not redo what they undid: {self._listed(cleanups)}"
+            yield f"a retry keeps these cleanups, and does not redo what they undid: {self._step_list(cleanups)}"
         if self.anew:
-            steps = self._listed(sorted(self.anew))
+            steps = self._step_list(sorted(self.anew))
             yield f"a retry does not redo what these cleanups undid, and takes them anew if it reaches them: {steps}"
 
-    def _unstored_functions(self) -> Iterator[str]:
-        """Name each `once` that had begun, and has no stored value. Earlier releases note only how some ended."""
+    def _unstored_once_warnings(self) -> Iterator[str]:
+        """Yield a warning for each `once` step whose function started but whose result was not stored.
+
+        Earlier releases did not record the start, only that a function was interrupted or its result could not be
+        stored.
+        """
         stored = {(row.step, row.content) for row in self.steps if row.kind == StepKind.ONCE}
         begun = {entry.fence: entry.reason for entry in self.entries if entry.subject == Note.BEGUN}
         interrupted = self.noted(Note.INTERRUPTED) - {row.step for row in self.steps}
@@ -217,18 +255,23 @@ class RetryPlan:
         calls = (row for row in self.steps if row.kind == StepKind.CALL and 0 < row.step < self.resume_at)
         return sorted({row.step for row in calls if row.state not in (None, states.DONE)})
 
-    def _listed(self, numbers: Sequence[int]) -> str:
+    def _step_list(self, numbers: Sequence[int]) -> str:
         items = defaultdict(list)
         for row in self.steps:
             items[row.step].append(row)
-        return "; ".join(f"{step_title(number)}, {_described(items[number])}" for number in numbers if items[number])
+        return "; ".join(
+            f"{step_title(number)}, {_describe_step(items[number])}" for number in numbers if items[number]
+        )
 
 
 class RetryPlanRepository(Repository):
-    """Makes plans for many tasks at once, with four queries for each level of calls."""
+    """Builds retry plans in batches, using four queries per level of nested calls."""
 
     def of_requests(self, task_ids: Sequence[str], *, from_start: bool = False) -> dict[str, RetryPlan]:
-        """Return the plans of those tasks that can be retried. One that was retried stands for its latest retry."""
+        """Return a plan for each of the given tasks that can be retried, keyed by the given id.
+
+        For a task that was already retried, the plan is for its latest retry.
+        """
         requests = {}
         next_ids = {task_id: task_id for task_id in task_ids if is_text_key(task_id)}
         while next_ids:
@@ -243,7 +286,7 @@ class RetryPlanRepository(Repository):
         return requests
 
     def plans(self, task_ids: Sequence[str], *, from_start: bool = False) -> dict[str, RetryPlan]:
-        """Return the plan of each known task, by its id."""
+        """Return the retry plans of the given tasks, keyed by task id. Unknown ids are omitted."""
         plans = self._read(dict.fromkeys(task_ids, from_start))
         level = list(plans.values())
         while level:
@@ -263,7 +306,7 @@ class RetryPlanRepository(Repository):
         steps = self.tables.steps
         journal = self.tables.journal
         columns = ("state", "queue", "attempts", "max_attempts", "fence", "claimed_at", "available_at", "caller")
-        # Each is looked up by itself: a join could read whole tables.
+        # Use a subquery for each column, because a join could scan whole tables.
         of_task = (sa.select(tasks.c[name]).where(tasks.c.number == inbox.c.number).label(name) for name in columns)
         is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=len(from_start) == 1)
         wanted = sa.select(*inbox.c["number", "task_id", "sender", "root"], *of_task).where(is_wanted)
@@ -301,7 +344,8 @@ class RetryPlanRepository(Repository):
         chains = chains.where(is_among(inbox.c.root, "roots", is_one=len(roots) == 1))
         called = {row.called for plan in plans.values() for row in plan.steps}
         for call in self.fetch(DoneCallRow, chains, **among_parameter("roots", roots)):
-            # A result from `resolve` is a retry of the call, and has no step before its caller is retried.
+            # Ignore results from `resolve`. They are stored as retries of the call, and no step refers to them until
+            # the caller is retried.
             if call.caller in plans and call.task_id not in called and retried_task_id(call.message_id) is None:
                 plans[call.caller].stepless_calls.append(call)
 
@@ -312,7 +356,7 @@ def has_ended_badly(row: TaskRow | PlannedTaskRow | Task) -> bool:
 
 
 def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
-    """Return the ids of the calls that would run again, each with whether that is from its start."""
+    """Return a dict that maps the id of each call that would run again to whether it would start from scratch."""
     return {
         row.called: plan.is_forgotten(row.step)
         for row in plan.steps
@@ -322,17 +366,17 @@ def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
 
 
 def only_attempt_warning(calls: Sequence[str]) -> str:
-    """Say which calls a retry would repeat, given the title of each."""
+    """Return the warning that a retry repeats calls that may run only once. `calls` contains their titles."""
     more = f", and {len(calls) - 1} more like it" if len(calls) > 1 else ""
     return f"a retry repeats the call to {calls[0]}, whose only attempt may have had its effect{more}"
 
 
 def call_title(queue: str, task_id: str, name: str | None = None) -> str:
-    """Return how a warning names a call."""
+    """Return the text that identifies a call in a warning: its queue, its step name and its short task id."""
     return f"{queue!r}{'' if name is None else f' named {name!r}'} (task {task_id[:12]})"
 
 
-def _described(rows: Sequence[StepRow]) -> str:
+def _describe_step(rows: Sequence[StepRow]) -> str:
     first = rows[0]
     target = StepItem(first.step, first.item, first.kind, first.content, first.called).target
     what = f"{len(rows)} calls" if len(rows) > 1 else f"{first.kind} {target!r}" if target else first.kind

@@ -1,1 +1,1 @@
-"""Steps and questions."""
+"""Repositories for workflow steps, questions, approvals and events."""

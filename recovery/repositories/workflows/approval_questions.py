@@ -1,6 +1,7 @@
-"""The questions for the approval of a task. They are calls that belong to no step, so no retry copies one.
+"""Store and find the questions that ask a person to approve a task.
 
-The task's journal has an entry for each, whose `owner` is the person and whose `reason` is the question's id.
+An approval question is a call of the task, but belongs to no step, so a retry never copies it. Each question has an
+entry in the task's journal, in which `owner` is the person asked and `reason` is the question's task id.
 """
 
 from __future__ import annotations
@@ -31,17 +32,17 @@ NEVER_BEGAN_REMARK: Final = "It is a retry of task {task}, which never began."
 
 
 class Asked(NamedTuple):
-    """A question, and its entry in the journal of the task."""
+    """An approval question, with the journal entry that links it to the task to be approved."""
 
     entry: EntryRow
     question: StoredTaskRow
 
 
 class ApprovalQuestionRepository(Repository):
-    """Asks for approvals, and finds these questions again."""
+    """Creates and looks up approval questions."""
 
     def latest(self, number: int) -> Asked | None:
-        """Return the last question for the approval of a task."""
+        """Return the most recent approval question for the task with this number, or None."""
         journal = self.tables.journal
         entries = sa.select(journal).where(journal.c.number == number, journal.c.subject == APPROVAL)
         entry = self.fetch_first(EntryRow, entries.order_by(journal.c.fence.desc()).limit(1))
@@ -49,7 +50,7 @@ class ApprovalQuestionRepository(Repository):
         return None if entry is None or question is None else Asked(entry, question)
 
     def before_retry(self, task: StoredTaskRow) -> Asked | None:
-        """Return the last such question of the tasks that this one retries."""
+        """Return the most recent approval question for any earlier task that `task` is a retry of, or None."""
         lookups = LookupRepository(self.unit)
         while (earlier := lookups.stored(retried_task_id(task.message_id) or "")) is not None:
             if (asked := self.latest(earlier.number)) is not None:
@@ -58,13 +59,19 @@ class ApprovalQuestionRepository(Repository):
         return None
 
     def has_had_worker(self, number: int) -> bool:
-        """Whether a claim on a task has ended that did more than ask for its approval."""
+        """Return whether a worker may already have run the task.
+
+        This is true if the journal has an ended claim other than those that only asked for approval.
+        """
         entries = JournalEntryRepository(self.unit).of_message(number)
         questions = {entry.fence for entry in entries if entry.subject == APPROVAL}
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
 
     def _has_run_before_retry(self, task: StoredTaskRow) -> bool:
-        """Whether any task that this one retries may have run. After a restore or a purge, nobody knows."""
+        """Return whether any earlier task that `task` is a retry of may have run.
+
+        After a database restore, or if an earlier task was purged, this cannot be determined and the result is True.
+        """
         if JournalEntryRepository(self.unit).last_restore() is not None:
             return True
         while (earlier_id := retried_task_id(task.message_id)) is not None:
@@ -77,7 +84,11 @@ class ApprovalQuestionRepository(Repository):
     def ask(
         self, task: StoredTaskRow, sender: str, person: str, remarks: Sequence[str] = (), kind: Kind | None = None
     ) -> str:
-        """Store the question for a locked task, and return its new state. Raises InvalidEnvelope before it writes."""
+        """Ask `person` to approve a locked task, suspend the task until the answer, and return the task's new state.
+
+        Raises InvalidEnvelope, without writing anything, if the question is invalid, for example because it is too
+        long.
+        """
         record = as_task(task)
         if record.retry_of is not None:
             remark = RETRY_REMARK if self._has_run_before_retry(task) else NEVER_BEGAN_REMARK
@@ -86,13 +97,14 @@ class ApprovalQuestionRepository(Repository):
         message = new_steps.question_message(person, text, [YES, NO], None)
         message = replace(message, title=as_title(text.partition("\n")[0]))
         place = question_place(task.task_id, task.fence)
-        # Its text has a limit of its own, and nothing follows from it: no setting needs to stop it.
+        # The configured size and hop limits need not apply: the question's text has its own limit, and a question sends
+        # no further tasks.
         limits = replace(self.settings, principal=sender, json_bytes_max=JSON_BYTES_MAX)
         question = make_child(new_steps.question_at(place, message, limits), task)
         hops = question.hops if question.hops < self.settings.max_hops else 0
         MessageRepository(self.unit).receive([replace(question, caller=task, hops=hops)])
         JournalEntryRepository(self.unit).add_actions(APPROVAL, [task], person, question.task_id, kind)
-        is_open = CallerRepository(self.unit).open_calls([task.number])  # A question can end on receipt.
+        is_open = CallerRepository(self.unit).open_calls([task.number])  # The question may have expired on receipt.
         state = states.SUSPENDED if is_open else states.PENDING
         self.update(self.tables.tasks, [task], state=state, lease_until=None)
         return state

@@ -1,4 +1,4 @@
-"""Whether a task of a worker that insists on approval may run, and what an answer does to it."""
+"""Decide whether a task that requires approval may run, and apply a person's answer to the task."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ NOT_SHOWN: Final = (
 
 
 class ApprovalRepository(Repository):
-    """Decides on locked tasks. A claim that ends here has not begun, so it costs no attempt."""
+    """Checks and applies the approvals of tasks.
+
+    If a claim ends here, its handler has not started, so the claim does not count as an attempt.
+    """
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -39,25 +42,33 @@ class ApprovalRepository(Repository):
         self.questions = ApprovalQuestionRepository(unit)
 
     def decide(self, claim: Claim, guard: Guard) -> Decision:
-        """Return the yes under which a claimed task may run; else ask for one, or end the task. Raises Fenced."""
+        """Decide whether a claimed task may run. Raises Fenced if the claim can no longer be resumed.
+
+        If the task has a valid approval, the decision contains it. Otherwise this asks for approval, or ends the task
+        if approval was refused or cannot be obtained.
+        """
         row = self.leases.lock_one(claim.task_id)
         asked = None if row is None else self.questions.latest(row.number)
         if row and asked and row.owner == claim.owner and claim.fence == row.fence == asked.entry.fence:
-            return Decision(row.state)  # This claim has asked, and the worker never got the decision.
+            # This claim already asked for approval, but the response to the worker was lost.
+            return Decision(row.state)
         row = checked_resumable(row, claim)
         if asked is None:
             return self._ask(claim, guard, [])
         question = asked.question
         if question.state != states.DONE:
             return self._end(claim, states.FAILED, f"the question for its approval is {question.state}")
-        if _answer_of(question) != YES:  # A service of an earlier release has stored it.
+        if _answer_of(question) != YES:  # An older service stored the refusal without cancelling the task.
             return self._end(claim, states.CANCELLED, _refusal(question.owner), question.owner)
-        if (remark := self._why_void(asked, guard, row.now)) is not None:
-            return self._ask(claim, guard, [remark, *self._progress(row)])
+        if (remark := self._invalidity_remark(asked, guard, row.now)) is not None:
+            return self._ask(claim, guard, [remark, *self._earlier_run_remarks(row)])
         return Decision(states.RUNNING, self._as_approval(question))
 
-    def last_yes(self, task_id: str) -> Approval | None:
-        """Return the last yes for a task or for those that it retries, whether or not it still counts."""
+    def last_approval(self, task_id: str) -> Approval | None:
+        """Return the latest approval of a task, even if it is no longer valid, or None.
+
+        If the task is a retry and has no approval of its own, the tasks that it retries are checked too.
+        """
         task = self.lookups.stored(task_id)
         for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
             if asked is not None and asked.question.state == states.DONE and _answer_of(asked.question) == YES:
@@ -69,7 +80,11 @@ class ApprovalRepository(Repository):
         return Approval(str(question.owner), float(question.ended_at or 0), question.task_id, comment)
 
     def apply_answer(self, task_id: str, answer: str, by: str, comment: str | None) -> None:
-        """Act on an answer for an open, locked task. Cancelling here keeps a no from every worker."""
+        """Apply the answer to an approval question to the open, locked task that it is about.
+
+        A refusal cancels the task immediately, so that no worker can claim it. An approval sends any calls of a retry
+        that were waiting for it.
+        """
         task = self.lookups.existing(task_id)
         if answer != YES:
             self.endings.cancel_rows([task], by, _refusal(by) + (f": {comment}" if comment else ""))
@@ -82,8 +97,8 @@ class ApprovalRepository(Repository):
     def _is_from_before_restore(self, asked: Asked) -> bool:
         return asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0)
 
-    def _why_void(self, asked: Asked, guard: Guard, now: float) -> str | None:
-        """Tell the person why a yes does not count, or return None if it does."""
+    def _invalidity_remark(self, asked: Asked, guard: Guard, now: float) -> str | None:
+        """Return a sentence that explains to the approver why an approval is no longer valid, or None if it is."""
         question = asked.question
         if self._is_from_before_restore(asked):
             return RESTORED
@@ -93,12 +108,12 @@ class ApprovalRepository(Repository):
             return f"The yes of {question.owner!r} has expired."
         return None
 
-    def _progress(self, row: TaskRow) -> list[str]:
+    def _earlier_run_remarks(self, row: TaskRow) -> list[str]:
         has_run = self.questions.has_had_worker(row.number)
         return ["A worker has had the task before, so it may have had a part of its effect."] if has_run else []
 
     def _ask(self, claim: Claim, guard: Guard, remarks: list[str]) -> Decision:
-        task = self._running(claim)
+        task = self._running_task(claim)
         try:
             state = self.questions.ask(task, str(self.settings.principal), guard.person, remarks)
         except InvalidEnvelope as refusal:
@@ -109,7 +124,7 @@ class ApprovalRepository(Repository):
         return Decision(state)
 
     def _end(self, claim: Claim, state: str, reason: str, by: str | None = None) -> Decision:
-        self.endings.end_attempts([self.endings.after_release(self._running(claim), NOT_APPROVED, began=False)])
+        self.endings.end_attempts([self.endings.after_release(self._running_task(claim), NOT_APPROVED, began=False)])
         task = self.lookups.existing(claim.task_id)
         if state == states.CANCELLED:
             self.endings.cancel_rows([task], by, reason)
@@ -117,8 +132,8 @@ class ApprovalRepository(Repository):
             self.endings.end_with_reason(state, [task], reason)
         return Decision(state, reason=reason)
 
-    def _running(self, claim: Claim) -> StoredTaskRow:
-        """Return the locked task of a claim, which is resumed if its lease has expired."""
+    def _running_task(self, claim: Claim) -> StoredTaskRow:
+        """Return the row of a claim's locked task, first resuming the claim if the task is no longer running."""
         task = self.lookups.existing(claim.task_id)
         if task.state == states.RUNNING:
             return task

@@ -1,6 +1,7 @@
-"""The waits for events that have not come.
+"""Track the waits for events that have not been emitted yet.
 
-A new wait and a new event both lock the event's name first, as a key. So the second of them sees the first.
+Creating a wait and emitting an event both start by locking the event's name, using the same mechanism as task keys.
+Whichever transaction comes second therefore sees the first one's changes.
 """
 
 from __future__ import annotations
@@ -21,19 +22,22 @@ from recovery.repositories.rows import NumberedRow
 
 
 class EventRow(NumberedRow):
-    """A stored event. Its name is the `title`."""
+    """A stored event. `title` contains the event's name."""
 
     title: str
     payload: str
 
 
 def lock_names(event_ids: Iterable[str]) -> set[str]:
-    """Return the keys that lock these events. No queue has an empty name, so no task has such a key."""
+    """Return the key names that are used to lock these events.
+
+    They have an empty queue name, which no real queue can have, so they never collide with a task's key.
+    """
     return {SEPARATOR + event_id for event_id in event_ids}
 
 
 class EventWaitRepository(Repository):
-    """Lists waits under their events."""
+    """Records which waits are blocked on which events."""
 
     def lock(self, event_ids: Iterable[str]) -> None:
         """Lock the names of events until the transaction ends."""
@@ -41,25 +45,29 @@ class EventWaitRepository(Repository):
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> Start:
-        """Return how a new wait starts: done with the first of its events that has come, or else blocked."""
+        """Return the initial state of a new wait.
+
+        If any of its events was already emitted, the wait is done, with the earliest event as its result. Otherwise it
+        is blocked, and is registered for each of the events.
+        """
         self.lock(event_ids)
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
         if events := self.fetch(EventRow, stored, **among_parameter("task_ids", event_ids)):
             first = min(events, key=lambda event: event.number)
             return Start(states.DONE, result=arrival(first.title, first.payload))
         row = {"task_id": wait.task_id, "number": number}
-        # A wait with this id may have left its rows, if an earlier release has purged it.
+        # Rows may already exist if an earlier release purged a wait with the same id, but left its rows behind.
         insert = self.backend.insert_new(self.tables.event_waits, "event_id", "task_id")
         self.execute(insert.values([row | {"event_id": event_id} for event_id in event_ids]))
         return Start(states.BLOCKED)
 
     def take(self, event_id: str) -> Sequence[str]:
-        """Return the task ids of the waits for a locked event, and forget them. Some may have ended."""
+        """Unregister all waits for a locked event, and return their task ids. Some of the waits may have ended."""
         return self.execute(_take(self.tables.event_waits), event=event_id).scalars().all()
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return the keys that these messages will lock, if they become waits in a queue."""
+    """Return the event lock keys that will be needed if these messages are stored as waits in `queue`."""
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 
 

@@ -1,4 +1,4 @@
-"""Store an event, and end the waits for it."""
+"""Store an event, and wake the tasks that are waiting for it."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ from recovery.repositories.workflows.event_waits import EventWaitRepository
 
 
 class EventRepository(Repository):
-    """Emits events. The order of locks is the event's name, its waits, then their callers."""
+    """Emits events. It locks the event's name first, then the waits for the event, and then their callers."""
 
     def emit(self, event: NewMessage) -> Ack:
-        """Store a message from `event_message`. Raises PayloadCollision if the event has other content."""
+        """Store an event that `event_message` built, and finish the waits for it.
+
+        Raises PayloadCollision if the event was already emitted with a different payload.
+        """
         name = str(event.title)
         waits = EventWaitRepository(self.unit)
         waits.lock([event.task_id])

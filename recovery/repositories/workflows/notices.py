@@ -1,6 +1,7 @@
-"""Notices: the deliveries that tell people of questions. They follow the rules of replies.
+"""Store and claim notices, which notify a person of a new question. They are delivered in the same way as replies.
 
-Dispatchers add them, not workers. So a question gets one whichever release has asked it, and only if somebody listens.
+Notices are created by dispatchers, not by workers. A question therefore gets a notice regardless of which release asked
+it, but only if a dispatcher is running for its recipient.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables
 
 BATCH_MAX: Final = 100
-"""How many notices are added, or dropped, in one transaction."""
+"""The maximum number of notices that are added or dropped in one transaction."""
 
 
-class UnnoticedRow(NumberedRow):
+class OpenQuestionRow(NumberedRow):
     """An open question without a notice."""
 
     asked_at: float
@@ -41,7 +42,7 @@ class UnnoticedRow(NumberedRow):
 
 
 class NoticeLeases(ReplyLeases):
-    """The locks and claims of notices."""
+    """Locks notice rows, and manages their claims and leases."""
 
     subject = NOTICE
     id_prefix = NOTICE_PREFIX
@@ -52,23 +53,23 @@ class NoticeLeases(ReplyLeases):
 
 
 class NoticeRepository(Repository):
-    """Adds, claims and reads notices. `deliveries` renews and settles them."""
+    """Adds, claims and reads notices. To renew or settle a claimed notice, use the `deliveries` property."""
 
     @property
     def deliveries(self) -> DeliveryRepository:
-        """The rules that notices share with replies."""
+        """A `DeliveryRepository` that operates on notices instead of replies."""
         return DeliveryRepository(NoticeLeases(self.unit))
 
-    def unnoticed(self, recipients: Sequence[str]) -> list[UnnoticedRow]:
-        """Return the oldest open questions to these people that have no notice."""
+    def questions_without_notice(self, recipients: Sequence[str]) -> list[OpenQuestionRow]:
+        """Return a batch of the open questions for these recipients that have no notice yet, oldest first."""
         tasks = self.tables.tasks
         rows = sa.select(tasks.c.number, tasks.c.received_at.label("asked_at"), tasks.c.queue.label("recipient"))
         rows = rows.where(*self._are_open(recipients), of_notice(self.tables, "number").is_(None))
-        # With "+ 0", the database finds the rows by their state, and not by their numbers.
-        return self.fetch(UnnoticedRow, rows.order_by(tasks.c.number + 0).limit(BATCH_MAX))
+        # The "+ 0" makes the planner use the state index instead of scanning in order of task number.
+        return self.fetch(OpenQuestionRow, rows.order_by(tasks.c.number + 0).limit(BATCH_MAX))
 
-    def add(self, questions: Sequence[UnnoticedRow]) -> None:
-        """Give questions their notices, unless another dispatcher has done so."""
+    def add(self, questions: Sequence[OpenQuestionRow]) -> None:
+        """Create a notice for each question, unless another dispatcher already created one."""
         notices = self.tables.notices
         insert = self.backend.insert_new(notices, "number").values(state=states.PENDING, available_at=NOW_ONCE)
         for question in questions:
@@ -77,7 +78,10 @@ class NoticeRepository(Repository):
             self.execute(insert.values(question._asdict()))
 
     def claim(self, owner: str, recipients: Sequence[str], page_url: str) -> Delivery | None:
-        """Claim the notice that has waited longest. Those whose question has ended are dropped on the way."""
+        """Claim the oldest claimable notice for these recipients, or return None.
+
+        Any notice that the search finds for a question that has ended is dropped.
+        """
         checked_text(owner, "owner")
         deliveries = self.deliveries
         tasks = self.tables.tasks
@@ -103,7 +107,7 @@ class NoticeRepository(Repository):
         return Delivery(*claim, _payload(question, title, page_url), until, question.queue)
 
     def replay(self, notice_id: str, by: str | None, why: str | None) -> None:
-        """Make the dead notice of an open question pending, with new attempts."""
+        """Make a dead notice pending again, with a fresh set of attempts. Its question must still be open."""
         deliveries = self.deliveries
         tasks = self.tables.tasks
         row = deliveries.leases.lock_one(notice_id.removeprefix(NOTICE_PREFIX))
@@ -117,12 +121,12 @@ class NoticeRepository(Repository):
         deliveries.revive(row, by, why)
 
     def has_open(self, recipients: Sequence[str]) -> bool:
-        """Whether an open question to one of these people still has to be delivered."""
+        """Return whether any open question for these recipients is still waiting for its notice to be delivered."""
         is_unsettled = of_notice(self.tables, "ended_at").is_(None)
         return bool(self.execute(sa.select(sa.exists().where(*self._are_open(recipients), is_unsettled))).scalar())
 
     def dead_ids(self, recipient: str | None) -> list[str]:
-        """Return the ids of the dead notices of open questions, to all or to one person."""
+        """Return the ids of the dead notices whose questions are still open, optionally for one recipient only."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).scalar_subquery()
@@ -135,19 +139,31 @@ class NoticeRepository(Repository):
         notices = self.tables.notices
         tasks = self.tables.tasks
         notice = sa.select(*state_columns(notices), NOW.label("now"))
-        return self.fetch_first(ReplyRow, notice.where(tasks.c.number == number, _is_its_notice(self.tables)))
+        return self.fetch_first(ReplyRow, notice.where(tasks.c.number == number, _notice_matches_question(self.tables)))
 
     def _are_open(self, recipients: Sequence[str]) -> list[sa.ColumnElement[bool]]:
         return [is_open_question(self.tables), self.tables.tasks.c.queue.in_(checked_names(recipients, "recipients"))]
 
 
 def of_notice(tables: Tables, column: str) -> sa.ScalarSelect[Any]:
-    """A column of a question's notice, in a query of tasks. Each is looked up by itself: a join could read them all."""
-    return sa.select(tables.notices.c[column]).where(_is_its_notice(tables)).correlate(tables.tasks).scalar_subquery()
+    """Select one column of a question's notice, for use in a query on the tasks table.
+
+    This is a correlated subquery, because a join could scan all notices.
+    """
+    return (
+        sa.select(tables.notices.c[column])
+        .where(_notice_matches_question(tables))
+        .correlate(tables.tasks)
+        .scalar_subquery()
+    )
 
 
-def _is_its_notice(tables: Tables) -> sa.ColumnElement[bool]:
-    """A time that was read and written again can differ in its last digits."""
+def _notice_matches_question(tables: Tables) -> sa.ColumnElement[bool]:
+    """Return the condition that matches a notice to its question, by task number and time of asking.
+
+    The time comparison allows one second of slack, because a timestamp can lose precision when it is read and written
+    back.
+    """
     notices = tables.notices
     tasks = tables.tasks
     return (notices.c.number == tasks.c.number) & (notices.c.asked_at >= tasks.c.received_at - 1)
@@ -155,14 +171,18 @@ def _is_its_notice(tables: Tables) -> sa.ColumnElement[bool]:
 
 @cache
 def _claimable(notices: sa.Table) -> sa.Select[Any]:
-    """Lock the notices to `:recipient` that have waited longest."""
+    """Select and lock the oldest claimable notices for `:recipient`."""
     is_wanted = notices.c.recipient == sa.bindparam("recipient", type_=sa.Text)
     rows = claimable_rows(notices, NoticeLeases.open_states, (notices.c.available_at,), is_wanted)
     return sa.select(*rows.c["number", "available_at", "fence", "attempts"], NOW.label("now"))
 
 
 def _payload(question: StoredTaskRow, title: str | None, page_url: str) -> str:
-    """Return the body of a notice (clause 14.15). The recipient can also see it on the page, except perhaps `title`."""
+    """Return the JSON body of a notice (clause 14.15).
+
+    It contains only information that the recipient can also see on the web page, with the possible exception of
+    `title`.
+    """
     asked = json.loads(question.payload)
     return canonical_json(
         {

@@ -1,4 +1,7 @@
-"""Questions: calls that a person ends with an answer. `owner` is then who has answered."""
+"""List and answer questions.
+
+A question is a call that a person completes by answering it. Its `owner` column then records who answered.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +38,12 @@ class QuestionRepository(Repository):
         wanted = [is_open_question(self.tables)]
         if to is not None:
             wanted.append(tasks.c.queue == checked_text(to, "to"))
-        # With "+ 0", the database finds the rows by their state, and not by their numbers.
+        # The "+ 0" makes the planner use the state index instead of scanning in order of task number.
         questions = stored_tasks(self.tables).where(*wanted).order_by(tasks.c.number + 0).limit(limit)
         return [as_task(row) for row in self.fetch(StoredTaskRow, questions)]
 
     def awaited_by(self, root_id: str) -> str | None:
-        """Return the id of the oldest open question that the first task of a chain, or its retry, waits for."""
+        """Return the id of the oldest open question that a chain's root task, or its retry, is waiting for, or None."""
         inbox = self.tables.inbox
         lookups = LookupRepository(self.unit)
         root = sa.select(inbox.c.number).where(inbox.c.task_id == root_id).correlate(None).scalar_subquery()
@@ -71,7 +74,10 @@ class QuestionRepository(Repository):
         endings.end(states.DONE, [(row, result)])
 
     def _answerer(self, question: Task, by: Actor) -> str:
-        """Return the name of who answers. Unlike elsewhere, a name that is given as text needs the right too."""
+        """Return the name of the person who is answering. Raises Unauthorized if that person may not answer.
+
+        Unlike in other operations, `by` is checked even if it is a plain string instead of an `AuthContext`.
+        """
         name = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.acting_principal(by)
         if name is None or (name != question.queue and name not in self.settings.operators):
             person = f"{question.queue!r}," if question.is_question else "the person"
@@ -95,7 +101,10 @@ class QuestionRepository(Repository):
         return None
 
     def _is_awaited(self, call: TaskRow | None) -> bool:
-        """Lock the caller, and its callers: a cancellation reaches calls only after its own COMMIT."""
+        """Lock all direct and indirect callers of a call, and return whether they are all still open.
+
+        The call's own state is not enough, because a cancelled task's calls are only cancelled in a later transaction.
+        """
         callers = CallerRepository(self.unit)
         while call is not None and call.caller is not None:
             call = next(iter(callers.lock_open([call.caller])), None)
@@ -103,7 +112,7 @@ class QuestionRepository(Repository):
 
 
 def is_open_question(tables: Tables) -> sa.ColumnElement[bool]:
-    """Whether a task is a question that can be answered."""
+    """Return an SQL condition that is true if a task is a question that can still be answered."""
     tasks = tables.tasks
     caller = tables.tasks.alias("asking")
     caller_ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()

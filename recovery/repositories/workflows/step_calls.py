@@ -1,4 +1,4 @@
-"""Read the steps of a task together with their calls. Of a long value, only the start is read."""
+"""Read a task's steps together with their calls. Long values are truncated."""
 
 from __future__ import annotations
 
@@ -13,13 +13,18 @@ from recovery.repositories.tasks.retry_plans import StepRow
 
 TEXT_CHARACTERS: Final = 200
 PAYLOAD_CHARACTERS_MAX: Final = 8_000
-"""A longer payload is not read for the label of a call: a task can have thousands."""
+"""The maximum number of payload characters read to label a call. It is limited because a task can have many calls."""
 
 
 class StepCallRow(StepRow):
-    """A step with the columns of its call, if it has one. Only a question has `payload`, `result` and `owner`.
+    """A step, with the columns of the task that it called, if any.
 
-    `value_start` belongs to `once`. Only a call has `title`; a call or a wait has `payload_start` and `result_start`.
+    Some fields are set only for certain kinds of step:
+
+    - `payload`, `result` and `owner` for a question
+    - `value_start` for `once`
+    - `title` for a call
+    - `payload_start` and `result_start` for a call or an event wait
     """
 
     taken_at: float | None
@@ -38,7 +43,7 @@ class StepCallRow(StepRow):
 
 
 def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
-    """Return the steps of a task in order, each with the row of its call."""
+    """Return a task's steps in order, each with the columns of its call."""
     tables = repository.tables
     steps = tables.steps
     inbox = tables.inbox
@@ -47,7 +52,7 @@ def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
 
     def of_call(column: sa.Column[Any], *conditions: sa.ColumnElement[bool]) -> sa.Label[Any]:
-        """Each is looked up by itself: a join could read whole tables."""
+        """Select one column of the step's call. This uses a subquery, because a join could scan whole tables."""
         return sa.select(column).where(column.table.c.number == called, *conditions).correlate(steps).label(column.name)
 
     def start_of_call(column: sa.Column[Any], characters: int) -> sa.Label[Any]:

@@ -1,4 +1,4 @@
-"""The steps of a task: a worker reads them at each run, and adds the next one."""
+"""Read and store a task's workflow steps. A worker reads them on every run, and appends new ones."""
 
 from __future__ import annotations
 
@@ -25,31 +25,38 @@ from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.storage.schema import WARNING, Tables
 
 VALUE_CHARACTERS_MAX: Final = 4_096
-"""A larger value is read only when a run reaches its step."""
+"""The maximum length of a step value that is loaded up front. Longer values are loaded when a run reaches the step."""
 WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
-"""The notes that need attention."""
+"""The kinds of step note that flag a task as needing attention."""
 
 
 class StepRepository(Repository):
-    """Reads and adds steps. A claim that could be resumed counts as valid, so that an outage loses no step."""
+    """Reads and stores workflow steps.
+
+    A claim with an expired lease is accepted if it could still be resumed, so that no step is lost during an outage.
+    """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:
-        """Return the `items` of a claimed task. Raises Fenced."""
+        """Return the steps of a claimed task, as `items` does. Raises Fenced if the claim can no longer be resumed."""
         row = self.fetch_first(NamedTaskRow, _named_task(self.tables), task_id=claim.task_id)
         return self.items(checked_resumable(row, claim).number, step)
 
     def of_task(self, task_id: str, step: int | None = None) -> list[StepItem]:
-        """Return the `items` of any task."""
+        """Return the steps of a task, as `items` does, without requiring a claim. An unknown task has no steps."""
         row = self.fetch_first(NamedTaskRow, _named_task(self.tables), task_id=task_id)
         return [] if row is None else self.items(row.number, step)
 
     def items(self, number: int, step: int | None = None) -> list[StepItem]:
-        """Return all steps of a task in order, without their large values; or one step, whole."""
+        """Return all steps of a task in order, omitting large values. With `step`, return only that step, in full."""
         rows: Any = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
         return [StepItem(*row) for row in rows]
 
     def begin_once(self, claim: Claim, step: NewStep) -> str | None:
-        """Record that the function of a new step begins, or return why the budget forbids that. Raises Fenced."""
+        """Record that the function of a new `once` step is about to run, and return None.
+
+        If the request has spent its budget, record nothing and return the failure reason. Raises Fenced if the claim
+        can no longer be resumed.
+        """
         row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
         budgets = BudgetRepository(self.unit)
         (request,) = budgets.requests_of([row.number])
@@ -60,15 +67,17 @@ class StepRepository(Repository):
         return None
 
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
-        """Store the result of a function, also if the task has ended meanwhile (clause 11.6). Raises StepRefused.
+        """Store the result of a `once` step, even if the task has ended in the meantime (clause 11.6).
 
-        Return the error to raise after the COMMIT, if the claim has become invalid. A repeat changes nothing.
+        If the claim is no longer valid, return a Fenced error for the caller to raise after committing. Storing the
+        same result again changes nothing. Raises StepRefused if the step is out of order or conflicts with a stored
+        one.
         """
         row = TaskLeases(self.unit).lock_one(claim.task_id)
         if row is None:
             return fenced(claim, UNKNOWN_TASK, None)
         reason = resume_refusal_reason(row, claim)
-        if reason is None or self._is_last_word(row, claim):
+        if reason is None or self._is_latest_claim(row, claim):
             self._store_once(row, step)
         elif self._was_claimed(row, claim) and not self._has_stored(row, claim, step):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.LATE)])
@@ -83,7 +92,10 @@ class StepRepository(Repository):
         self.insert(self.tables.steps, [common | item for item in items])
 
     def repeated_items(self, row: TaskRow, step: NewStep) -> Sequence[StepItem]:
-        """Return the stored items of a step that is repeated, or none if it is the next one. Raises StepRefused."""
+        """Return the stored items if `step` repeats a stored step, or an empty sequence if it is the next new step.
+
+        Raises StepRefused if it is neither.
+        """
         next_number = self._next_number(row)
         if step.number == next_number:
             check_number(step.number, self.settings)
@@ -93,7 +105,7 @@ class StepRepository(Repository):
         raise StepRefused(f"step must be the next one, {next_number}, or repeat a stored one exactly.", field="step")
 
     def add_notes(self, row: TaskRow, update: Update) -> None:
-        """Store what a run has noticed about the steps of a task, and which of them has failed it."""
+        """Store the step notes from a worker's update. If a step's failure made the task fail, record that too."""
         notes = list(update.notes or ())
         if update.failed_step is not None and update.action is Action.FAIL and not update.retryable:
             notes += self._failure_notes(row, update.failed_step, knows_cleanups=update.notes is not None)
@@ -106,21 +118,31 @@ class StepRepository(Repository):
                 raise StepRefused(f"Step {step.number} is already stored with another value.", field="step")
             return
         self.add(row, step, step.value)
-        if row.attempts > 1 and row.state in states.TASK_OPEN:  # This run is the first attempt at the next step.
+        # Attempts are counted per step, so this run becomes attempt 1 of the next step.
+        if row.attempts > 1 and row.state in states.TASK_OPEN:
             self.update(self.tables.tasks, [row], attempts=1)
 
-    def _is_last_word(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Whether no later claim, retry or result has built on the task's steps."""
+    def _is_latest_claim(self, row: NamedTaskRow, claim: Claim) -> bool:
+        """Return whether `claim` belongs to the task's last attempt, and the task was not retried or given a result.
+
+        In that case nothing depends on the stored steps yet, so it is safe to add another.
+        """
         return (
             row.is_last_attempt(claim) and LookupRepository(self.unit).stored(retry_id(row.sender, row.task_id)) is None
         )
 
     def _has_stored(self, row: NamedTaskRow, claim: Claim, step: NewStep) -> bool:
-        """Whether this is a repeat after a lost answer. After a later claim, the stored step may be that claim's."""
+        """Return whether this claim already stored the step, as happens when a worker retries after a lost response.
+
+        The result is False if the task was claimed again since, because the newer claim may have stored the step.
+        """
         return row.is_last_attempt(claim) and step.repeats(self.items(row.number, step.number))
 
     def _was_claimed(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """A claim can be guessed, and must not make a stranger's task need attention."""
+        """Return whether the claim's owner has ever claimed this task.
+
+        This stops a client from using a forged claim to flag somebody else's task as needing attention.
+        """
         entries = JournalEntryRepository(self.unit).of_message(row.number)
         return claim.owner in (row.owner, *(entry.owner for entry in entries if entry.subject == TASK))
 
@@ -151,7 +173,10 @@ def _next_number(steps: sa.Table) -> sa.Select[Any]:
 
 @cache
 def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
-    """Each call is looked up by itself: a join could read whole tables."""
+    """Select the steps of the task `:number`, with the state and result of each call.
+
+    Calls are read with subqueries, because a join could scan whole tables.
+    """
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
@@ -173,10 +198,10 @@ def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
 
 
 class StepNoteRepository(Repository):
-    """Stores notes. The same note on the same step again changes nothing."""
+    """Stores notes about workflow steps. Adding the same note to the same step again changes nothing."""
 
     def add(self, row: TaskRow, notes: Iterable[StepNote]) -> None:
-        """Store the notes of a task."""
+        """Store notes about a task's steps. Most become journal entries, but some update the step's row instead."""
         steps = self.tables.steps
         journal = self.tables.journal
         entries = []
@@ -187,8 +212,8 @@ class StepNoteRepository(Repository):
                 self.connection.execute(sa.update(steps).where(*is_unnamed).values(name=note.name))
                 continue
             if note.kind in (Note.MARKED, Note.UNMARKED):
-                is_its = (steps.c.number == row.number, steps.c.step == note.step)
-                self.connection.execute(sa.update(steps).where(*is_its).values(is_cleanup=note.kind is Note.MARKED))
+                is_step = (steps.c.number == row.number, steps.c.step == note.step)
+                self.connection.execute(sa.update(steps).where(*is_step).values(is_cleanup=note.kind is Note.MARKED))
                 continue
             kind = WARNING if note.kind in WARNINGS else None
             entry = {"subject": note.kind.value, "fence": note.step, "kind": kind, "reason": note.name or ""}
@@ -199,6 +224,6 @@ class StepNoteRepository(Repository):
 
 
 def notes_in(entries: Iterable[EntryRow]) -> list[StepNote]:
-    """Return the notes among the journal entries of a task."""
+    """Extract the step notes from a task's journal entries."""
     kinds = {kind.value: kind for kind in Note}
     return [StepNote(entry.fence, kinds[entry.subject]) for entry in entries if entry.subject in kinds]

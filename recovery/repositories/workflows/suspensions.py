@@ -1,4 +1,4 @@
-"""The steps that wait: a call, a question, a sleep or a wait for an event ends the run of its task."""
+"""Store the workflow steps that end a task's current run: calls, questions, sleeps and event waits."""
 
 from __future__ import annotations
 
@@ -29,7 +29,10 @@ from recovery.storage import topics
 
 
 class SuspensionRepository(Repository):
-    """Stores steps that wait. `endings` cancels the calls that a kept step replaces."""
+    """Stores the steps that make a task wait.
+
+    `endings` is used to cancel the old calls when a step that a retry kept is reused.
+    """
 
     def __init__(self, unit: Unit, endings: EndingRepository) -> None:
         super().__init__(unit)
@@ -38,13 +41,17 @@ class SuspensionRepository(Repository):
         self.steps = StepRepository(unit)
 
     def suspend(self, row: IdentifiedTaskRow, step: NewStep) -> str:
-        """End the run of a locked task with a step that waits, and return the new state. Raises StepRefused."""
-        # A step repeats if a program's run was found again. A running task has no open calls.
+        """Store a step that makes a locked task wait, end the current run, and return the task's new state.
+
+        Raises StepRefused if the step is out of order or exceeds a limit.
+        """
+        # A step can be repeated when a worker takes over a program's run. The task is running, so it has no open calls
+        # to wait for.
         if stored := self.steps.repeated_items(row, step):
             wake_at = float(stored[0].value or 0) if step.kind is StepKind.SLEEP else row.now
             return self._end_run(row, step, states.PENDING, max(wake_at, row.now))
         if step.kept is not None:
-            return self._take_kept(row, step, step.kept)
+            return self._reuse_kept_step(row, step, step.kept)
         if step.kind is StepKind.SLEEP:
             wake_at = self._checked_wake_time(row, step, row.now + step.seconds)
             self.steps.add(row, step, canonical_json(wake_at))
@@ -63,35 +70,49 @@ class SuspensionRepository(Repository):
         return state
 
     def _note_same_event(self, row: TaskRow, step: NewStep) -> None:
-        """An event is never consumed, so a loop that waits for the same name gets it again at once."""
+        """Add a warning note if an earlier step of the task already received the same event.
+
+        Events are never consumed, so a loop that waits for the same name immediately gets the same event again.
+        """
         earlier = (item for item in self.steps.items(row.number) if FIRST_STEP <= item.step < step.number)
         if any(item.state == states.DONE and step.repeats([item]) for item in earlier):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
-        """Give a named step the ids of its name (clause 11.23), and a question an id that no backup has seen."""
+        """Return the step with the final message ids for its calls.
+
+        The ids of a named step are derived from its name (clause 11.23). After a database restore, a question's id gets
+        a suffix that identifies the restore, so that it differs from any id used before.
+        """
         journal = JournalEntryRepository(self.unit)
         restore = journal.last_restore() if step.kind is StepKind.ASK else None
         if step.name is None and restore is None:
             return step
         suffix = "" if restore is None else f":{restore}"
-        for place in self._places(row, step):
-            messages = [placed(call, f"{place}:{item}{suffix}") for item, call in enumerate(step.messages)]
+        for prefix in self._id_prefixes(row, step):
+            messages = [placed(call, f"{prefix}:{item}{suffix}") for item, call in enumerate(step.messages)]
             if step.name is None or self.lookups.stored(messages[0].task_id) is None:
                 break
         return replace(step, messages=messages)
 
-    def _places(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
-        """Yield the places of a step. A name gets the next one whenever it is taken anew."""
+    def _id_prefixes(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
+        """Yield the candidate prefixes for the message ids of a step's calls.
+
+        An unnamed step has only one. A named step has an endless numbered series, because it needs an unused prefix
+        each time it runs from scratch.
+        """
         if step.name is None:
             yield f"{row.task_id}:{step.number}"
             return
-        place = f"{first_task_id(row)}:{NAMED}{content_hash(step.name)[:32]}"
-        yield place
-        yield from (f"{place}-{count}" for count in itertools.count(2))
+        prefix = f"{first_task_id(row)}:{NAMED}{content_hash(step.name)[:32]}"
+        yield prefix
+        yield from (f"{prefix}-{count}" for count in itertools.count(2))
 
-    def _take_kept(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
-        """Move a kept step to the next place, and retry those of its calls that are not done."""
+    def _reuse_kept_step(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
+        """Reuse a step that a retry kept: renumber it as the task's next step, and retry its unfinished calls.
+
+        Returns the task's new state.
+        """
         items = self.steps.items(row.number, kept)
         if not items or items[0].kind != step.kind:
             raise StepRefused(f"The task has no kept step {-kept} of this kind.", field="kept")
@@ -99,7 +120,8 @@ class SuspensionRepository(Repository):
         wake_at = row.now
         if step.kind is StepKind.SLEEP:
             wake_at = float(items[0].value or 0)
-            if items[0].name is None:  # All sleeps have the same content, so this may be another one.
+            # Unnamed sleeps are indistinguishable, so the kept one may have been a different sleep.
+            if items[0].name is None:
                 wake_at = max(wake_at, self._ended_at(row, step.number - 1) + step.seconds)
             values["value"] = canonical_json(self._checked_wake_time(row, step, wake_at))
         steps = self.tables.steps
@@ -111,7 +133,7 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.PENDING, max(wake_at, row.now))
 
     def _ended_at(self, row: TaskRow, number: int) -> float:
-        """Return when a step was over."""
+        """Return the time at which the step with this number ended."""
         steps = self.tables.steps
         items = self.steps.items(row.number, number)
         if items[0].kind == StepKind.SLEEP:
@@ -122,9 +144,9 @@ class SuspensionRepository(Repository):
         return float(self.execute(taken_at).scalar() or row.now)
 
     def _check_limits(self, caller: StoredTaskRow, step: NewStep, calls_max: int) -> None:
-        if caller.hops + 1 >= (most := self.settings.max_hops):
+        if caller.hops + 1 >= (max_hops := self.settings.max_hops):
             raise limit_reached(
-                f"The calls of step {step.number} would reach the limit of {most} hops.", "max_hops", most
+                f"The calls of step {step.number} would reach the limit of {max_hops} hops.", "max_hops", max_hops
             )
         check_call_count(step.number, len(step.messages), calls_max, self.settings)
 
@@ -139,7 +161,7 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.SUSPENDED if is_waiting else states.PENDING, row.now)
 
     def _end_run(self, row: TaskRow, step: NewStep, state: str, available_at: float) -> str:
-        """The task holds nothing any more, and has all its attempts again."""
+        """End a task's current run: clear its lease, reset its attempts, and set it to `state`, which is returned."""
         cleared: dict[str, Any] = {"lease_until": None, "last_error": None, "isolated_at": None, "attempts": 0}
         self.update(self.tables.tasks, [row], state=state, available_at=available_at, resumes=NOT_RESUMABLE, **cleared)
         kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT
