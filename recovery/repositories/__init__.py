@@ -1,4 +1,4 @@
-"""The five public repositories. Each checks its arguments, works in your transaction, and never commits.
+"""The five public repositories. Each one validates its arguments, runs in your transaction, and never commits.
 
 - `InboxRepository` stores each message once, and creates its task.
 - `TaskRepository` claims tasks (with SKIP LOCKED on PostgreSQL), and ends, retries and lists them.
@@ -6,7 +6,7 @@
 - `JournalRepository` reads the history of a task.
 - `ReceiptRepository` makes each reply take effect once.
 
-The other classes are their inner parts, which have the rules and the SQL.
+The other classes are internal. They contain the business rules and the SQL.
 """
 
 from recovery.repositories.access.tokens import TokenRepository
@@ -43,7 +43,7 @@ from recovery.repositories.workflows.questions import QuestionRepository
 from recovery.repositories.workflows.steps import StepRepository
 
 __all__ = ["InboxRepository", "TaskRepository", "OutboxRepository", "JournalRepository", "ReceiptRepository"]  # noqa: RUF022
-__all__ += [  # The inner ones.
+__all__ += [  # The internal classes.
     "CallerRepository", "CancellationRepository", "ClaimRepository", "ContinuationRepository", "EffectRepository",
     "EndingRepository", "EventRepository", "ExchangeRepository", "JournalEntryRepository", "KeyRepository",
     "LimitRepository", "ListRepository", "LogRepository", "LookupRepository", "MessageRepository", "NoticeRepository",

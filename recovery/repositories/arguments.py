@@ -1,4 +1,4 @@
-"""Check the arguments of the public methods, in the same way for a database and for a service."""
+"""Argument validation for the public methods, shared by the database client and the HTTP client."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ R = TypeVar("R")
 
 DEFAULT_PRIORITY: Final = DefaultNumber(OPTIONS["priority"].default)
 _DEFAULTS: Final = {"priority": DEFAULT_PRIORITY, "max_attempts": DEFAULT_MAX_ATTEMPTS, "reply_to": SENDER}
-"""The defaults of `send` that are not None."""
+"""The default values of `send` options, for the options whose default is not None."""
 
 
 def message_to_send(to: str | Message, payload: Payload | None, settings: Settings, **options: Any) -> NewMessage:
-    """Check and encode the arguments of `send`."""
+    """Validate the arguments of `send`, and return the encoded message."""
     chosen = {name: value for name, value in options.items() if value is not _DEFAULTS.get(name)}
     if not isinstance(to, Message):
         if not isinstance(to, str) and not callable(to):
@@ -39,7 +39,7 @@ def message_to_send(to: str | Message, payload: Payload | None, settings: Settin
 
 
 def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[NewMessage]:
-    """Check and encode the argument of `send_all`. An error says which message is wrong."""
+    """Validate and encode the messages passed to `send_all`. An error includes the index of the invalid message."""
     checked = []
     for index, message in enumerate(limited(messages, "messages")):
         try:
@@ -50,24 +50,24 @@ def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[Ne
 
 
 def checked_expiry(expires_in: Duration) -> float:
-    """Check the `expires_in` of a retry, and return it in seconds."""
+    """Validate the `expires_in` argument of a retry, and return it in seconds."""
     return checked_seconds(expires_in, "expires_in", 0.001, EXPIRES_IN_MAX)
 
 
 def task_filter(**criteria: Any) -> TaskFilter:
-    """Check the criteria of `tasks`, whose times may also be datetimes."""
+    """Validate the filter arguments of `tasks()`, and return them as a `TaskFilter`. Times may be datetimes."""
     return TaskFilter(**criteria)
 
 
 def checked_page(limit: int, after: Task | None) -> int:
-    """Check which page of tasks is wanted, and return its size."""
+    """Validate the pagination arguments of a task listing, and return the page size."""
     if after is not None and not hasattr(after, "task_id"):
         raise InvalidEnvelope("after must be the last Task of the previous page.", field="after")
     return checked_int(limit, "limit", 1, PAGE_MAX)
 
 
 def limited(items: Iterable[R], field: str) -> Iterator[R]:
-    """Yield the items of a batch. Raises InvalidEnvelope for more than 10,000."""
+    """Yield the items of a batch. Raises InvalidEnvelope if `items` is not iterable or has more than 10,000 items."""
     try:
         iterator = iter(items)
     except TypeError as error:

@@ -1,7 +1,9 @@
-"""The schedules that task functions declare with `cron=`, while workers with different code run (clause 13.9).
+"""Storage for the schedules that task functions declare with `cron=` (clause 13.9).
 
-Nobody can tell which code is newer. So each worker brings back what it declares, and a schedule is only ever changed
-after its due time was fired. Its pause and its last task are copied to a table that earlier releases do not know.
+During a rolling deploy, workers run different code, and there is no way to tell which code is newer. Each worker
+therefore restores the schedules that it declares, and a run that is due is fired before its schedule is changed.
+
+A schedule's pause and last task are also copied to the table `schedule_states`, which earlier releases do not touch.
 """
 
 from __future__ import annotations
@@ -27,18 +29,18 @@ from recovery.repositories.unit import Unit
 
 RENEW_SECONDS: Final = 30.0
 LIVE_SECONDS: Final = 150.0
-"""For how long a schedule counts as declared by a live worker, which may miss one of its looks."""
+"""How long a schedule counts as live after a worker last declared it. The worker may miss one periodic check."""
 
 
 class Declaration(NamedTuple):
-    """The columns that define a function's schedule, and the names that the schedule had under its aliases."""
+    """A schedule as a task function declares it: its column values, and its names under the function's aliases."""
 
     definition: dict[str, Any]
     former_names: Sequence[str]
 
 
 class StateRow(Row):
-    """What outlasts the row of a schedule."""
+    """The state of a schedule that is preserved when the schedule's own row is deleted."""
 
     name: str
     paused: str | None
@@ -48,14 +50,17 @@ class StateRow(Row):
 
 
 class Declared(NamedTuple):
-    """All schedules of functions, and their states, at the time `now`."""
+    """A snapshot of all task function schedules and their saved states, taken at the time `now`."""
 
     now: float
     rows: Mapping[str, ScheduleRow]
     states: Mapping[str, StateRow]
 
     def is_stored(self, declaration: Declaration) -> bool:
-        """Whether there is nothing to restore. Workers with the same code may have different principals."""
+        """Return whether the stored schedule already matches `declaration`, so that nothing needs restoring.
+
+        The sender is not compared, because workers with the same code may have different principals.
+        """
         name = declaration.definition["name"]
         row = self.rows.get(name)
         state = self.states.get(name)
@@ -70,78 +75,85 @@ class Declared(NamedTuple):
 
 
 def is_live(row: ScheduleRow | None, now: float) -> bool:
-    """Whether a worker has declared a schedule lately."""
+    """Return whether a worker declared this schedule within the last `LIVE_SECONDS`."""
     return row is not None and row.declared_at is not None and now - row.declared_at < LIVE_SECONDS
 
 
 class DeclarationRepository(Repository):
-    """Stores, renames and removes the schedules of functions."""
+    """Stores, renames and removes the schedules that task functions declare."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
         self._schedules = ScheduleRepository(unit)
 
     def all(self) -> Declared:
-        """Return what is stored."""
+        """Return all task function schedules and their saved states."""
         table = self.tables.schedules
         rows = {row.name: row for row in self.fetch(ScheduleRow, select_schedules(table).where(is_declarable(table)))}
         states = self.fetch(StateRow, sa.select(self.tables.schedule_states)) if rows else []
         return Declared(self._schedules.now(), rows, {state.name: state for state in states})
 
     def renew(self, names: Sequence[str]) -> None:
-        """Record that a live worker declares these schedules. One that is locked is being declared or fired."""
+        """Record that a live worker still declares these schedules.
+
+        Locked schedules are skipped, because another transaction is declaring or firing them.
+        """
         table = self.tables.schedules
-        free = sa.select(table.c.name).where(table.c.name.in_(names), table.c.declared_at.is_not(None))
-        locked = self.execute(free.with_for_update(skip_locked=True)).scalars().all()
+        declared = sa.select(table.c.name).where(table.c.name.in_(names), table.c.declared_at.is_not(None))
+        locked = self.execute(declared.with_for_update(skip_locked=True)).scalars().all()
         self.execute(sa.update(table).where(table.c.name.in_(locked)).values(declared_at=self._schedules.now()))
 
     def declare(self, declaration: Declaration, own_names: Collection[str], since: float | None) -> None:
-        """Store a schedule with its pause, in place of those of its former names.
+        """Store a declared schedule, restore its saved state, and replace any schedules under its former names.
 
-        `own_names` are the schedules that the worker's functions could have. `since` is when the worker last checked
-        its schedules. A run that fell due after that is not lost, even if other workers have changed the schedule.
+        `own_names` lists all schedule names that could belong to this worker's functions. `since` is the time at which
+        the worker last checked its schedules. A run that became due after that time still fires, even if other workers
+        changed the schedule in the meantime.
         """
         definition, former_names = declaration
         name = definition["name"]
         cron = stored_times(definition["cron"], definition["zone"])
         self._fire_if_live(name)
-        successor = None if (state := self._state(name)) is None else state.renamed_to
+        successor = None if (state := self._saved_state(name)) is None else state.renamed_to
         if successor is None or successor in own_names or (renamed := self._schedules.lock(successor)) is None:
             successor = None
         elif is_live(renamed, self._schedules.now()):
-            return  # Other workers know the function under both names.
+            return  # A live worker declares this schedule under the function's new name.
         before = self._schedules.lock(name)
         self._schedules.add(definition, replaces=True)
         row = self._schedules.lock(name)
         now = self._schedules.now()
-        assert row is not None  # It is locked already.
-        kept = self._kept(name, row)
+        assert row is not None  # The row is already locked.
+        kept = self._current_state(name, row)
         begin = now if since is None else since
         for former in (*former_names, *([successor] if successor else [])):
-            if (removed := self.retire(former)) is not None and _has_times(removed, cron):
+            if (removed := self.retire(former)) is not None and _has_same_times(removed, cron):
                 begin = min(begin, removed.next_at - 1)
-            moved = self._kept(former, None)
-            # After a rollback, no worker may know the function of the last task, which would then stay open.
-            kept = _merged(kept, moved | {"last_task_id": None} if former == successor else moved)
+            moved = self._current_state(former, None)
+            # After a rollback, the last task's function may be unknown to all workers, so it would never end.
+            kept = _merge_states(kept, moved | {"last_task_id": None} if former == successor else moved)
             self._store_state(former, dict.fromkeys(KEPT_COLUMNS), renamed_to=name)
-        if before is not None and _has_times(before, cron):
+        if before is not None and _has_same_times(before, cron):
             begin = before.next_at - 1 if before.declared_at is not None else min(begin, before.next_at - 1)
         next_at = cron.next_after(max(begin, kept["last_at"] or begin, skipped_until(row) or begin))
         self._schedules.set(name, kept | time_columns(cron.expression, next_at) | {"declared_at": now})
         self._store_state(name, kept, renamed_to=None)
-        if since is not None and row.error is None:  # Before another worker can change it back.
+        if since is not None and row.error is None:  # Fire now, before another worker can revert it.
             self._schedules.fire(name)
 
     def retire(self, name: str) -> ScheduleRow | None:
-        """Delete a schedule, but keep its state for a worker that still declares it. Return its last row."""
+        """Delete a schedule, and return the deleted row or None.
+
+        The schedule's state is saved, in case another worker still declares the schedule and restores it.
+        """
         self._fire_if_live(name)
         if (row := self._schedules.lock(name)) is not None:
-            self._store_state(name, self._kept(name, row))
+            self._store_state(name, self._current_state(name, row))
             self.execute(sa.delete(self.tables.schedules).where(self.tables.schedules.c.name == name))
         return row
 
     def retire_unless_live(self, name: str) -> None:
-        """Do that unless a worker has declared it lately."""
+        """Delete a schedule and save its state, unless a worker declared the schedule recently."""
         if not is_live(self._schedules.lock(name), self._schedules.now()):
             self.retire(name)
 
@@ -150,13 +162,19 @@ class DeclarationRepository(Repository):
         if row is not None and row.error is None and is_live(row, self._schedules.now()):
             self._schedules.fire(name)
 
-    def _kept(self, name: str, row: ScheduleRow | None) -> dict[str, Any]:
-        """Return the state of a schedule. A row that was never declared may stand in place of a removed one."""
-        is_whole = row is not None and row.declared_at is not None
-        sources = (row, None if is_whole else self._state(name))
-        return _merged(*({column: getattr(source, column, None) for column in KEPT_COLUMNS} for source in sources))
+    def _current_state(self, name: str, row: ScheduleRow | None) -> dict[str, Any]:
+        """Return a schedule's pause and last task, from its row and, if necessary, from its saved state.
 
-    def _state(self, name: str) -> StateRow | None:
+        The saved state is merged in if the row is missing or was never declared. Such a row may have replaced a deleted
+        schedule.
+        """
+        was_declared = row is not None and row.declared_at is not None
+        sources = (row, None if was_declared else self._saved_state(name))
+        return _merge_states(
+            *({column: getattr(source, column, None) for column in KEPT_COLUMNS} for source in sources)
+        )
+
+    def _saved_state(self, name: str) -> StateRow | None:
         table = self.tables.schedule_states
         return self.fetch_first(StateRow, sa.select(table).where(table.c.name == name))
 
@@ -164,11 +182,11 @@ class DeclarationRepository(Repository):
         self.replace_row(self.tables.schedule_states, "name", {"name": name, **kept, **others})
 
 
-def _merged(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the later of two last tasks, and a pause if either has one."""
+def _merge_states(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
+    """Merge two schedule states. The result has the more recent last task, and is paused if either state is."""
     later = max(first, second, key=lambda kept: (kept["last_at"] is not None, kept["last_at"] or 0))
     return {**later, "paused": first["paused"] or second["paused"]}
 
 
-def _has_times(row: ScheduleRow, cron: Times) -> bool:
+def _has_same_times(row: ScheduleRow, cron: Times) -> bool:
     return (row.cron, row.zone) == (cron.expression, cron.zone)

@@ -1,7 +1,8 @@
-"""The entries of the journal: attempts that ended without ending their task or delivery.
+"""Reads and writes journal entries.
 
-It also has who cancelled or retried a task, or delivered a reply again. The row of a task or reply has only its last
-claim; `journal` puts both together.
+The journal records each attempt that ended without ending its task or delivery. It also records who cancelled or
+retried a task, or replayed a reply. The row of a task or reply stores only the latest claim, and the module `journal`
+combines that row with these entries into a full history.
 """
 
 from __future__ import annotations
@@ -24,33 +25,45 @@ CANCEL: Final = "cancel"
 RETRY: Final = "retry"
 REPLAY: Final = "replay"
 RESOLVE: Final = "resolve"
-"""Subjects of entries. The last four say who has done this, and why."""
+"""Subjects of journal entries. `CANCEL`, `RETRY`, `REPLAY` and `RESOLVE` entries record who acted, and why."""
 APPROVAL: Final = "approval"
-"""An entry of a task for each question that has asked for its approval."""
+"""The subject of an entry that links a task to one of its approval questions. `reason` is the question's task id."""
 COMMENT: Final = "comment"
-"""An entry of a question: `reason` is what the person wrote beside the answer."""
+"""The subject of an entry whose `reason` is the comment that a person added when answering a question."""
 TRACEBACK: Final = "traceback"
-"""An entry of a task: `reason` is where the handler was when the attempt that began with `fence` failed."""
+"""The subject of an entry whose `reason` is the traceback of a failed attempt. `fence` is the attempt's first fence."""
 CAUSE: Final = "cause"
-"""An entry of a task: `reason` is the cause that the worker has named for a failed attempt (clause 8.19)."""
+"""The subject of an entry whose `reason` is the cause that the worker reported for a failed attempt (clause 8.19)."""
 BUDGET: Final = "budget"
-"""An entry of a root: the budget of its chain begins again at the task whose number is in `fence`."""
+"""The subject of an entry on a root task that resets the chain's task count.
+
+Counting towards `chain_tasks_max` restarts at the task whose number is stored in `fence`.
+"""
 DATABASE: Final = "database"
-"""The subject of entries with the number 0: tasks were deleted, or a copy was restored."""
+"""The subject of database-wide entries (number 0) that raise the initial fence after a deletion or a restore."""
 RESTORE: Final = "restore"
-"""The subject of another such entry, which only a restore makes."""
+"""The subject of the database-wide entry (number 0) that is written after a backup is restored."""
 UPGRADE: Final = "upgrade"
-"""The subject of one more such entry: the tables of release 905cba8 were converted."""
+"""The subject of the database-wide entry (number 0) that is written when the first release's tables are converted."""
 DELETED_EARLY: Final = "deleted:"
-"""With a queue's name appended, the subject of an entry with the number 0: `keep` has deleted up to `ended_at`."""
+"""A subject prefix, followed by a queue name, for an entry (number 0) that tracks early deletion in that queue.
+
+`ended_at` is the latest end time of any task that was deleted because of `keep`.
+"""
 DELIVERED_TO: Final = "delivered:"
-"""The same with a recipient's name: `keep` has deleted a reply that was delivered to it by `ended_at`."""
+"""A subject prefix, followed by a recipient's name, for an entry (number 0) that tracks deliveries to that recipient.
+
+It shows that a reply, since deleted because of `keep`, was delivered no later than `ended_at`.
+"""
 UNPAUSE: Final = "unpause:"
-"""With a queue's name appended, the subject of an entry with the number 0 whose `attempt` counts its unpauses."""
+"""A subject prefix, followed by a queue name, for an entry (number 0) whose `attempt` counts the queue's unpauses."""
 
 
 class Kind(StrEnum):
-    """How an attempt ended. Its reason cannot say that, because users write reasons too."""
+    """The ways in which an attempt can end.
+
+    The kind is stored separately because it cannot be derived from the reason, which may be text written by a user.
+    """
 
     FAILED = "failed"
     RELEASED = "released"
@@ -58,14 +71,14 @@ class Kind(StrEnum):
     RESUMED = "resumed"
     SUSPENDED = "suspended"
     SLEPT = "slept"
-    """A step has left the task pending: a sleep, or calls that had all ended."""
+    """A workflow step left the task pending, because the step was a sleep or because all of its calls had ended."""
     FUNCTION_UNKNOWN = "function_unknown"
     FUNCTION_PAUSED = "function_paused"
-    """These two are released without having run: see `Declined`."""
+    """This kind and `FUNCTION_UNKNOWN` mean that the worker released the task without running it. See `Declined`."""
     CASCADE = "cascade"
-    """Of a cancellation: it only follows from the end of the task's caller."""
+    """Marks a cancellation that happened only because the task's caller ended."""
     HOLDS_CALLS = "holds_calls"
-    """Of an approval: the calls of a retry are sent again only after its yes."""
+    """Marks an approval that must be granted before a retried workflow's calls are sent again."""
 
 
 KIND_BY_REASON: Final = {
@@ -75,11 +88,11 @@ KIND_BY_REASON: Final = {
     states.DELIVERY_LEASE_EXPIRED: Kind.LEASE_EXPIRED,
     states.RESUMED: Kind.RESUMED,
 }
-"""Only for entries without a kind, as release 2c0ea14 writes them."""
+"""Maps a reason to a `Kind`, for entries that version 0.1.0 (revision 0001) wrote without a kind."""
 
 
 class EntryRow(NumberedRow):
-    """What an entry says."""
+    """A journal entry without its timestamps and attempt number."""
 
     subject: str
     fence: int
@@ -89,7 +102,7 @@ class EntryRow(NumberedRow):
 
 
 class TimedEntryRow(EntryRow):
-    """A whole entry."""
+    """A journal entry with all of its columns."""
 
     attempt: int
     claimed_at: float
@@ -97,17 +110,20 @@ class TimedEntryRow(EntryRow):
 
 
 def kind_of(entry: EntryRow) -> str:
-    """Return how the attempt of an entry ended. A newer release may have written a kind that is not in `Kind`."""
+    """Return the entry's kind, which describes how the attempt ended.
+
+    The result may not be a member of `Kind` if a newer release wrote the entry.
+    """
     return str(entry.kind or KIND_BY_REASON.get(entry.reason, Kind.FAILED))
 
 
 def comment_of(journal: sa.Table, number: sa.ColumnElement[int]) -> sa.ScalarSelect[str]:
-    """The comment on the answer to the question with this number."""
+    """Build a subquery for the comment that was added to the answer of the question with this number."""
     return sa.select(journal.c.reason).where(journal.c.number == number, journal.c.subject == COMMENT).scalar_subquery()
 
 
 class JournalEntryRepository(Repository):
-    """Adds and reads the entries of the journal."""
+    """Adds and reads journal entries."""
 
     def add(
         self,
@@ -118,13 +134,16 @@ class JournalEntryRepository(Repository):
         ended_at: float | None = None,
         kind: Kind = Kind.FAILED,
     ) -> None:
-        """Note that the last attempt of each row ended, by default now. The rows are as they were before."""
+        """Record that the latest attempt of each row ended, at `ended_at` or by default now.
+
+        Pass the rows as they were read before the attempt ended.
+        """
         self.add_each(subject, [(row, reason, kind) for row in rows], ended_at=ended_at)
 
     def add_each(
         self, subject: str, ended: Sequence[tuple[LeaseRow, str, Kind]], *, ended_at: float | None = None
     ) -> None:
-        """The same with a reason and a kind for each row."""
+        """Record that the latest attempt of each row ended, with a separate reason and kind for each row."""
         attempts = [
             {
                 "number": row.number,
@@ -142,13 +161,16 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, attempts)
 
     def add_action(self, subject: str, row: LeaseRow, by: str | None, why: str | None) -> None:
-        """Note who has done this with a locked row. `owner` is empty if nobody is named."""
+        """Record who performed an action, such as a cancellation, on a locked row, and why.
+
+        `subject` names the action. If `by` is None, the entry's `owner` is an empty string.
+        """
         self.add_actions(subject, [row], by, why)
 
     def add_actions(
         self, subject: str, rows: Sequence[LeaseRow], by: str | None, why: str | None, kind: Kind | None = None
     ) -> None:
-        """The same for many rows."""
+        """Record who performed an action, such as a cancellation, on several locked rows, and why."""
         action = {"subject": subject, "owner": by or "", "reason": why or "", "kind": kind and kind.value}
         entries = [
             dict(action, number=row.number, fence=row.fence, attempt=row.attempts, claimed_at=row.now, ended_at=row.now)
@@ -157,7 +179,11 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, entries)
 
     def add_failure_details(self, details: Sequence[tuple[TaskRow, str, str]]) -> None:
-        """Store a subject and its text for the last attempt of each row, unless that attempt already has it."""
+        """Store the tracebacks or causes of failed attempts, given as `(row, subject, text)` tuples.
+
+        Each text belongs to the row's latest attempt. It is ignored if that attempt already has an entry with the same
+        subject.
+        """
         entries = [
             {"number": row.number, "subject": subject, "fence": row.fence - row.resumes, "attempt": row.attempts}
             | {"owner": row.owner, "claimed_at": row.now, "ended_at": row.now, "reason": text}
@@ -168,7 +194,7 @@ class JournalEntryRepository(Repository):
             self.backend.insert(self.connection, insert, entries)
 
     def add_budgets(self, retries: Iterable[StoredTaskRow]) -> None:
-        """Let the budget of each chain begin again at a retry, given as its stored row."""
+        """Reset the task count of each retry's chain, so that counting towards the limit restarts at the retry."""
         unused = {"attempt": 0, "owner": "", "reason": ""}
         entries = [
             {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
@@ -177,20 +203,26 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, [entry | unused for entry in entries])
 
     def is_retained(self, seconds: float) -> bool:
-        """Whether all rows count as younger than this. The age of those of release 905cba8 begins at the upgrade."""
+        """Return whether the database was upgraded from the first release less than `seconds` ago.
+
+        The age of converted rows is measured from the upgrade, so in that case no row counts as older than `seconds`.
+        """
         journal = self.tables.journal
         upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
         return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
 
     def last_restore(self) -> int | None:
-        """Return the first fence after the last restore, if there was one. No other copy of the database has it."""
+        """Return the initial fence that the latest restore set, or None if the database was never restored.
+
+        The value is unique to this copy of the database.
+        """
         journal = self.tables.journal
         fences = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == 0, journal.c.subject == RESTORE)
         fence: int | None = self.connection.execute(fences).scalar()
         return fence
 
     def of_message(self, number: int) -> list[TimedEntryRow]:
-        """Return the attempts at a task and at its delivery, oldest first."""
+        """Return all journal entries for a task and for the delivery of its reply, oldest first."""
         journal = self.tables.journal
         order = (journal.c.claimed_at, journal.c.fence, journal.c.subject)
         attempts = sa.select(journal).where(journal.c.number == number).order_by(*order)

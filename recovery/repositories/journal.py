@@ -1,4 +1,4 @@
-"""`JournalRepository`: the history of a task. Its rows have the last claim, and the entries of the journal the rest."""
+"""`JournalRepository`, which builds a task's history from its rows (the latest claim) and its journal entries."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ from recovery.repositories.workflows.notices import NoticeRepository
 from recovery.repositories.workflows.step_calls import StepCallRow, step_rows
 
 Call = StepCallRow | StoredTaskRow
-"""What a task has waited for: the call of a step, or the question for its approval."""
+"""A task that another task waited for: either a call made by a workflow step, or an approval question."""
 NEW: Final = "new"
-"""The state before a row exists."""
+"""The pseudo-state that a history shows before the task or reply existed."""
 RETRIED: Final = "retried"
-"""Not a state either: another task does the work again."""
+"""The pseudo-state that a history shows once a new task was created to retry this one."""
 CLOSED: Final = "closed"
-"""Nor is this: a person has settled the case."""
+"""The pseudo-state that a history shows once a person has resolved the task."""
 
 
 class JournalRepository(PublicRepository):
@@ -59,7 +59,7 @@ class JournalRepository(PublicRepository):
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The rows that say what has happened to a task. `approvals` are the questions for its approval, in order."""
+    """All rows needed to build a task's timeline. `approvals` contains its approval questions, oldest first."""
 
     row: StoredTaskRow
     task: Task
@@ -70,15 +70,15 @@ class History:
     notice: ReplyRow | None
 
     def timeline(self) -> tuple[Transition, ...]:
-        """Return all state changes, the oldest first."""
-        changes = list(self._of_task())
+        """Return all state changes of the task, its reply and its notice, oldest first."""
+        changes = list(self._task_changes())
         if (reply := self.reply) is not None:
             changes += _changes(REPLY, reply, reply.created_at, self.entries, reply.last_error)
         if (notice := self.notice) is not None:
             changes += _changes(NOTICE, notice, self.row.received_at, self.entries, notice.last_error)
         return numbered(sorted(changes, key=lambda change: change.at), self.row.task_id)
 
-    def _of_task(self) -> Iterator[Transition]:
+    def _task_changes(self) -> Iterator[Transition]:
         row = self.row
         task = self.task
         entries = self.entries
@@ -98,7 +98,7 @@ class History:
 
 
 def history_of(unit: Unit, row: StoredTaskRow, task: Task) -> History:
-    """Read the history of a task, given its row and its record."""
+    """Load the `History` of a task, given its database row and the corresponding `Task`."""
     lookups = LookupRepository(unit)
     reply = ReplyRepository(unit).stored(row.number)
     entries = JournalEntryRepository(unit).of_message(row.number)
@@ -116,12 +116,12 @@ def history_of(unit: Unit, row: StoredTaskRow, task: Task) -> History:
 
 
 def numbered(timeline: Iterable[Transition], task_id: str) -> tuple[Transition, ...]:
-    """Give each state change its position, and the id of its task."""
+    """Return the state changes with `seq` set to their position (from 1) and `task_id` filled in."""
     return tuple(replace(change, seq=seq, task_id=task_id) for seq, change in enumerate(timeline, 1))
 
 
 def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Transition]:
-    """Add the wait for its key to the state changes of a task."""
+    """Return a task's state changes with the period added during which it was blocked, waiting for its key."""
     first, *later = changes
     if row.key is None or row.key_taken_at == row.received_at or first.to_state in states.TASK_ENDED:
         return [first, *later]
@@ -136,7 +136,10 @@ def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Tr
 
 
 def _end_reason(task: Task) -> str | None:
-    """Say why a task has ended. If a release has used up its only attempt, add the reason for that release."""
+    """Return the reason why a task ended.
+
+    If the task failed because its only attempt was released, the reason for the release is appended.
+    """
     is_exhausted = task.state == states.FAILED and task.reason == states.ATTEMPTS_EXHAUSTED
     has_details = task.max_attempts == 1 and task.last_error not in (None, states.LEASE_EXPIRED, states.RELEASED)
     return f"{task.reason}: {task.last_error}" if is_exhausted and has_details else task.reason
@@ -156,7 +159,10 @@ def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntry
 
 
 def _with_wakes(changes: Sequence[Transition], row: StoredTaskRow, calls: Sequence[Call]) -> Iterator[Transition]:
-    """Add when a suspended task became pending. The journal does not have that: it is when its last call ended."""
+    """Yield a task's state changes, inserting a change from suspended to pending wherever the task was woken.
+
+    The journal does not record wake-ups, so the time at which the task's last call ended is used.
+    """
     ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
     was_woken = False
     for change, following in zip(changes, [*changes[1:], None], strict=True):
@@ -192,10 +198,10 @@ def _changes(
             yield Transition(attempt.ended_at, subject, states.DEAD, states.PENDING, *by, attempt.reason or None)
             continue
         yield Transition(
-            attempt.claimed_at, subject, state, claimed, *by, _resumed(attempt.fence, attempt.attempt, attempts)
+            attempt.claimed_at, subject, state, claimed, *by, _resume_reason(attempt.fence, attempt.attempt, attempts)
         )
         state = claimed
-        if kind_of(attempt) != Kind.RESUMED:  # Otherwise the same worker goes on.
+        if kind_of(attempt) != Kind.RESUMED:  # After a resume, the same worker keeps running the task.
             state = states.SUSPENDED if kind_of(attempt) == Kind.SUSPENDED else states.PENDING
             has_expired = kind_of(attempt) == Kind.LEASE_EXPIRED
             end = (None if has_expired else attempt.owner, attempt.fence, attempt.attempt, attempt.reason)
@@ -204,16 +210,22 @@ def _changes(
     by = (row.owner, row.fence, row.attempts)
     is_in_journal = row.fence <= max((entry.fence for entry in attempts), default=0)
     if row.claimed_at is not None and not is_in_journal and row.state != states.PENDING:
-        yield Transition(row.claimed_at, subject, state, claimed, *by, _resumed(row.fence, row.attempts, attempts))
+        yield Transition(
+            row.claimed_at, subject, state, claimed, *by, _resume_reason(row.fence, row.attempts, attempts)
+        )
         state = claimed
     if row.ended_at is not None:
         by_owner = state in (claimed, states.ASKED) and row.state not in (states.CANCELLED, states.EXPIRED)
-        owner = row.owner if by_owner else next((one.owner or None for one in entries if one.subject == CANCEL), None)
+        owner = (
+            row.owner if by_owner else next((entry.owner or None for entry in entries if entry.subject == CANCEL), None)
+        )
         yield Transition(row.ended_at, subject, state, row.state, owner, row.fence, row.attempts, reason)
 
 
-def _resumed(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
-    """Say that the claim with this fence went on with the attempt before it."""
+def _resume_reason(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
+    """Return `states.RESUMED` if the claim with this fence continued an existing attempt, and otherwise None."""
     before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
-    goes_on = before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
-    return states.RESUMED if goes_on else None
+    is_continued = (
+        before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)
+    )
+    return states.RESUMED if is_continued else None

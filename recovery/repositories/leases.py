@@ -1,7 +1,8 @@
-"""What tasks and replies have in common: somebody claims a row, and the claim is valid for a limited time.
+"""Lease handling shared by tasks and replies. An owner claims a row, and the claim is valid for a limited time.
 
-Every method locks the rows, reads the clock, decides in Python, and writes. The clock is read after the lock, because a
-lease can end while a lock is waited for. SQLite has no row locks: there, the transaction holds the only write lock.
+Every operation locks the rows, reads the clock, decides in Python, and then writes. The clock is read after locking,
+because a lease can expire during the wait for a lock. SQLite has no row locks, so there the transaction holds the
+database's write lock instead.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, overdue_at
 
 OVERDUE_MAX: Final = 100
-"""How many overdue rows a claim updates first (clause 3.6)."""
+"""The maximum number of overdue rows that a claim updates before it searches for claimable rows (clause 3.6)."""
 STATE_COLUMNS: Final = (
     "number", "state", "fence", "owner", "attempts", "claimed_at", "lease_until",
     "queue", "max_attempts", "deadline", "reply_to", "resumes", "caller", "key",  # of tasks
     "failing_since", "ended_at", "last_error",  # of replies
 )  # fmt: skip
-"""The columns that decide what may happen to a row."""
+"""The columns that are read when a row is locked. They determine which state changes are allowed."""
 
 
 _State = TypeVar("_State", bound=LeaseRow)
@@ -44,7 +45,10 @@ _Claimable = TypeVar("_Claimable", bound=ClaimableRow)
 
 
 class GivenBack(NamedTuple, Generic[_State]):
-    """A claimed row that becomes pending again, with other `values` to store: in a batch, for the same columns."""
+    """A request to make a claimed row pending again.
+
+    `values` contains additional columns to store. All items in a batch must have the same columns in `values`.
+    """
 
     row: _State
     available_at: float
@@ -53,22 +57,22 @@ class GivenBack(NamedTuple, Generic[_State]):
     values: Mapping[str, Any]
 
     def keeps_error(self) -> bool:
-        """Whether the task did not run this time, and has the error of an earlier attempt."""
+        """Return whether to keep the `last_error` of an earlier attempt, because the task did not run this time."""
         return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
 
     def changes(self) -> dict[str, Any]:
-        """Return the columns to store."""
+        """Return the column values to write to the row."""
         error = {} if self.keeps_error() else {"last_error": self.reason}
         return {"available_at": self.available_at, **error, **self.values}
 
 
 class Leases(Repository, ABC, Generic[_State, _Named]):
-    """Locks the rows of one table, checks their claims, and gives them back. Tasks and replies each have a subclass."""
+    """Base class that locks task or reply rows, validates their claims, and releases them."""
 
     subject: ClassVar[str]
     claimed_state: ClassVar[str]
     open_states: ClassVar[tuple[str, ...]]
-    """The states of the index of overdue rows. Parked tasks have an index of their own."""
+    """The states covered by the index that is used to find overdue rows. Parked tasks have a separate index."""
     state_row: type[_State]
     named_row: type[_Named]
 
@@ -78,10 +82,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     @abstractmethod
     def topic_of(self, row: _State) -> str:
-        """Return the topic of those who wait for such a row to be pending."""
+        """Return the notification topic to announce when this row becomes pending."""
 
     def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, _Named]:
-        """Lock the rows of some tasks, and return them by task id. Each has the time after the lock as `now`."""
+        """Lock the rows for these task ids, and return them by task id. Their `now` is read after locking."""
         valid_ids = [task_id for task_id in task_ids if is_text_key(task_id)]
         if not valid_ids:
             return {}
@@ -89,11 +93,11 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return {row.task_id: row for row in self.fetch(self.named_row, lock, **among_parameter("task_ids", valid_ids))}
 
     def lock_one(self, task_id: str) -> _Named | None:
-        """Lock the row of one task, and return it if there is one."""
+        """Lock and return the row for one task id, or return None if it does not exist."""
         return next(iter(self.lock([task_id]).values()), None)
 
     def lock_valid(self, task_id: str, claim: Claim | Delivery) -> _Named:
-        """Lock the row of a claim, and return it. Raises Fenced if the claim is not valid."""
+        """Lock and return the claimed row. Raises Fenced if the claim is not valid."""
         row = self.lock_one(task_id)
         if row is None:
             raise fenced(claim, f"the {self.subject} is unknown", None)
@@ -102,7 +106,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return row
 
     def refusal_reason(self, row: LeaseRow, claim: Claim | Delivery) -> str | None:
-        """Say why a claim on a locked row is not valid (clause 4.1), or None if it is."""
+        """Return the reason why a claim on a locked row is invalid (clause 4.1), or None if it is valid."""
         if row.state != self.claimed_state:
             return f"the {self.subject} is {row.state}"
         if (row.fence, row.owner) != (claim.fence, claim.owner):
@@ -118,7 +122,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Update overdue rows, then run a query of `claimable_rows` with each of these parameters."""
+        """Lock and return claimable rows, after passing any overdue rows to `update_overdue`.
+
+        `claimable` is a query built with `claimable_rows`. It is run once for each item of `parameter_sets`.
+        """
 
         def lock(*, even_if_overdue: bool) -> list[_Claimable]:
             return [
@@ -127,7 +134,8 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
                 for row in self.fetch(row_type, claimable, even_if_overdue=even_if_overdue, **parameters)
             ]
 
-        # Usually the only query. It returns nothing if any row is overdue: then these are updated first.
+        # This is usually the only query. It returns nothing if any row is overdue, so that overdue rows are updated
+        # first.
         if rows := lock(even_if_overdue=False):
             return rows
         if not self.execute(_any_overdue(self.table, self.open_states)).scalar():
@@ -136,9 +144,9 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return lock(even_if_overdue=True)
 
     def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> bool:
-        """Update up to 100 overdue rows, and say whether there may be more.
+        """Lock up to 100 overdue rows and pass them to `update_overdue`. Return whether more may remain.
 
-        If the database refuses that, the claim goes on without.
+        A database error is rolled back and ignored, so that the surrounding claim can continue.
         """
         rows: list[_State] = []
         try:
@@ -152,7 +160,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return len(rows) == OVERDUE_MAX
 
     def claim_rows(self, rows: Sequence[ClaimableRow], owner: str, lease_seconds: float, **values: Any) -> float:
-        """Give locked rows to a new owner, and return the end of the lease. `values` are stored too."""
+        """Claim locked rows for `owner`, and return the time at which the lease expires.
+
+        `values` contains additional columns to store.
+        """
         now = max(row.now for row in rows)
         lease_until = now + lease_seconds
         claim = {"state": self.claimed_state, "owner": owner, "claimed_at": now, "lease_until": lease_until}
@@ -162,12 +173,15 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
     def give_back(
         self, rows: Sequence[_State], available_at: float, reason: str, kind: Kind = Kind.FAILED, **values: Any
     ) -> None:
-        """Make claimed rows pending again, all in the same way."""
+        """Make claimed rows pending again, with the same time and reason for all of them."""
         self.give_back_each([GivenBack(row, available_at, reason, kind, values) for row in rows])
 
     def give_back_each(self, items: Sequence[GivenBack[_State]]) -> None:
-        """Make claimed rows pending again, and note the attempt that ended: the next claim overwrites its columns."""
-        for keeps_error in {item.keeps_error() for item in items}:  # One statement sets the same columns in all rows.
+        """Make claimed rows pending again, and record each ended attempt in the journal.
+
+        The journal entry is needed because the next claim overwrites the attempt's columns in the row.
+        """
+        for keeps_error in {item.keeps_error() for item in items}:  # An UPDATE must set the same columns in all rows.
             batch = [item for item in items if item.keeps_error() == keeps_error]
             changes = [item.changes() for item in batch]
             self.update_each(self.table, [item.row for item in batch], changes, state=states.PENDING, lease_until=None)
@@ -184,7 +198,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
 
 def fenced(claim: Claim | Delivery, reason: str, row: MessageRow | None) -> Fenced:
-    """Return the error for a claim that is not valid. It names the message by its sender's id, if there is one."""
+    """Build the `Fenced` error for an invalid claim. If `row` is given, the error includes the sender's message id."""
     identity = claim.task_id if isinstance(claim, Claim) else claim.reply_id
     if row is None:
         return Fenced(identity, claim.fence, reason)
@@ -196,26 +210,30 @@ def fenced(claim: Claim | Delivery, reason: str, row: MessageRow | None) -> Fenc
 def rows_by_id(
     tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bool, is_named: bool = True
 ) -> sa.Select[Any]:
-    """Lock the rows of the tasks `:task_ids`. Without `is_named`, they may lack the sender and the message id."""
+    """Build the query that locks the rows for the task ids in `:task_ids`.
+
+    With `is_named=False`, the result may omit the sender and the message id.
+    """
     inbox = tables.inbox
     message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id)
-    is_its = inbox.c.number == table.c.number
+    is_same_message = inbox.c.number == table.c.number
     is_wanted = is_among(inbox.c.task_id, "task_ids", is_one=is_one)
     if is_one:
         rows = sa.select(*message, *state_columns(table)).where(is_wanted)
         rows = rows.join_from(inbox, table, is_same(table.c.number, inbox.c.number))
-    else:  # Without a join: see `is_any`.
-        needed = message if is_named else message[:1]  # Each costs a lookup, and an exchange names no message.
-        ids = [sa.select(column).where(is_its).label(column.name) for column in needed]
+    else:  # Avoid a join. See `is_any` for the reason.
+        # Each column costs a lookup, and an exchange needs only the task id.
+        needed = message if is_named else message[:1]
+        ids = [sa.select(column).where(is_same_message).label(column.name) for column in needed]
         numbers = sa.select(inbox.c.number).where(is_wanted).scalar_subquery()
         rows = sa.select(*ids, *state_columns(table)).where(is_any(table.c.number, numbers))
-        rows = rows.order_by(table.c.number)  # So that two batches never wait for each other.
+        rows = rows.order_by(table.c.number)  # A consistent order keeps two batches from deadlocking.
     return with_time(rows.with_for_update(of=table, key_share=True, skip_locked=skip_locked))
 
 
 @cache
 def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> list[sa.Select[Any]]:
-    """Lock the rows that are overdue for longest. Those that others have locked are left to them."""
+    """Build the queries that lock the longest-overdue rows, skipping rows that other transactions have locked."""
     limit = sa.bindparam("limit", type_=sa.Integer)
     queries = _overdue(table, open_states, *state_columns(table))
     return [with_time(rows.limit(limit).with_for_update(key_share=True, skip_locked=True)) for rows in queries]
@@ -229,14 +247,14 @@ def _any_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[Any
 def has_overdue(
     table: sa.Table, open_states: tuple[str, ...], since: sa.ColumnElement[float] | None = None
 ) -> sa.ColumnElement[bool]:
-    """Whether any row is overdue. With `since`, leases that ended before that time are not looked at."""
+    """Build the SQL condition that at least one row is overdue. Leases that expired before `since` are ignored."""
     active, *others = _overdue(table, open_states, table.c.number)
     queries = [active if since is None else active.where(overdue_at(table) >= since), *others]
     return sa.or_(*(rows.limit(sa.literal_column("1")).scalar_subquery().is_not(None) for rows in queries))
 
 
 def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnElement[Any]) -> list[sa.Select[Any]]:
-    """Select the overdue rows: one query for each index that has some."""
+    """Build the queries that select overdue rows, one for each index that can contain such rows."""
     rows = sa.select(*columns).correlate(None)
     queries = [rows.where(is_overdue(table, open_states)).order_by(overdue_at(table))]
     if "deadline" in table.c:
@@ -246,17 +264,20 @@ def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnE
 
 
 def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElement[bool]:
-    """Whether the lease or the deadline of a row has passed, and nobody has stored that yet. An index answers this."""
+    """Build the SQL condition that a row is still open although its lease has expired or its deadline has passed.
+
+    The condition matches an index.
+    """
     return in_state(table, *open_states) & (overdue_at(table) <= NOW_ONCE)
 
 
 def state_columns(table: sa.Table) -> list[sa.Column[Any]]:
-    """Return those of a table's columns that a locked row has."""
+    """Return the columns of `table` that are listed in `STATE_COLUMNS`."""
     return [table.c[name] for name in STATE_COLUMNS if name in table.c]
 
 
 def with_time(rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Add the time to locked rows. An outer query reads it after the lock."""
+    """Wrap a locking query in an outer query that adds the current time as `now`, read after the lock is acquired."""
     return sa.select(rows.subquery("locked"), NOW.label("now"))
 
 
@@ -268,9 +289,10 @@ def claimable_rows(
     has_bookmark: bool = False,
     columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Lock the first `:limit` replies or notices that are claimable and meet the conditions. They also get `columns`.
+    """Build a subquery that locks the first `:limit` claimable replies or notices that match `conditions`.
 
-    Without `:even_if_overdue`, there are none while any row is overdue.
+    `columns` are selected in addition to the table's columns. Unless `:even_if_overdue` is true, the subquery returns
+    no rows while any row is overdue.
     """
     rows = sa.select(*table.c, *columns).where(in_state(table, states.PENDING), *conditions)
     rows = rows.order_by(*order, table.c.number)
@@ -280,7 +302,8 @@ def claimable_rows(
         place = place_in(sa.literal_column("0"))
         rows = rows.where(sa.tuple_(table.c.available_at, table.c.number) >= sa.tuple_(*place))
         may_search &= has_bookmarked_row(rows.correlate(None))
-    # Without a time, no row is read. Among the conditions on rows, SQLite would test `may_search` for each of them.
+    # If `may_search` is false, the time is NULL and no row is read. As an ordinary WHERE condition, SQLite would
+    # evaluate `may_search` once per row.
     rows = rows.where(table.c.available_at <= sa.select(NOW).where(may_search).scalar_subquery())
     rows = rows.limit(sa.bindparam("limit", type_=sa.Integer))
     return rows.with_for_update(key_share=True, skip_locked=True).subquery("locked")

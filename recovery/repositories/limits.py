@@ -1,7 +1,8 @@
-"""The limits of queues: how many tasks may run, how quickly they may start, and whether a handler holds them.
+"""Queue limits: the concurrency limit, the rate limit, and holds, by which a handler stops a queue for a while.
 
-A claim locks the row of a limited queue, and counts its running tasks in a later statement. No ending releases a slot:
-a slot counts only while its task is running, so no crash can leak one. Nobody waits long for a queue's row.
+A claim locks the queue's row in the limits table, and then counts the running tasks in a separate statement. Slots are
+never released explicitly. A slot counts only while its task is running, so a crash cannot leak one. Workers wait only
+briefly for the lock on a queue's row.
 """
 
 from __future__ import annotations
@@ -28,17 +29,21 @@ from recovery.storage.schema import Tables, in_state, is_running
 from recovery.storage.watcher import Outlook
 
 WAIT_MS: Final = 250
-"""How long a claim waits for the row of a queue. Without any wait, a free slot would stay idle until the next poll."""
-FULL_LOOK_SECONDS: Final = 0.1
-"""How often an idle worker looks at a full queue. The end of a task announces nothing to it."""
-RATE_LOOK_SECONDS: Final = 0.02
-"""The same for a rate that allows a start more often than this."""
+"""How long a claim waits to lock a queue's limits. If it did not wait, a free slot would idle until the next poll."""
+FULL_POLL_SECONDS: Final = 0.1
+"""How often an idle worker polls a queue that is at its concurrency limit. It is not notified when a task ends."""
+RATE_POLL_SECONDS: Final = 0.02
+"""The minimum polling interval for a rate-limited queue, used when the rate allows starts more often than this."""
 BEHIND_SECONDS: Final = 0.2
-"""The rate is reported as the reason for waiting unless it has allowed a start for longer than this."""
+"""If the rate limit has allowed a start for longer than this, it is not reported as the reason why tasks wait."""
 
 
 class LimitRow(Row):
-    """The limits of a queue. `running` counts its slots, and `isolated_since` is of a task that must run alone."""
+    """A queue's limits and its current usage.
+
+    `running` is the number of occupied slots. `isolated_since` is the time since which a task that must run alone has
+    been claimable, or None if there is no such task.
+    """
 
     queue: str
     rate: str | None
@@ -52,11 +57,11 @@ class LimitRow(Row):
     now: float
 
     def held_seconds(self) -> float:
-        """Return for how long the queue is still held."""
+        """Return the seconds remaining until the queue's hold ends, or 0 if the queue is not on hold."""
         return 0.0 if self.held_until is None else max(0.0, self.held_until - self.now)
 
     def free_slots(self) -> int:
-        """Return how many more tasks may run."""
+        """Return how many more tasks the concurrency limit allows to run."""
         return BATCH_MAX if self.running_max is None else max(0, self.running_max - self.running)
 
     def starts(self) -> int:
@@ -65,21 +70,21 @@ class LimitRow(Row):
         return 0 if self.held_seconds() else min(paced, self.free_slots())
 
     def is_empty(self) -> bool:
-        """Whether the row limits nothing any more."""
+        """Return whether the queue has no limit, fairness setting or active hold left."""
         return self.rate is None and self.running_max is None and not (self.fair or self.held_seconds())
 
     def outlook(self) -> Outlook:
-        """Say whether a claimable task may start, and when to look again."""
+        """Return whether the limits allow a task to start now, and how soon to poll the queue again."""
         pace = None if self.rate is None else Pace.of(self.rate)
-        looks = [] if self.running_max is None else [FULL_LOOK_SECONDS]
+        poll_intervals = [] if self.running_max is None else [FULL_POLL_SECONDS]
         if self.starts():
-            looks += [] if pace is None else [max(pace.interval_seconds, RATE_LOOK_SECONDS)]
-            return Outlook(0.0, min(looks, default=None))
+            poll_intervals += [] if pace is None else [max(pace.interval_seconds, RATE_POLL_SECONDS)]
+            return Outlook(0.0, min(poll_intervals, default=None))
         paced_seconds = 0.0 if pace is None else pace.first_start(self.next_at, self.now) - self.now
-        return Outlook(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_LOOK_SECONDS))
+        return Outlook(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_POLL_SECONDS))
 
     def reason(self) -> str | None:
-        """Say which limit keeps tasks from starting. The text can follow the word "but"."""
+        """Describe the limit that keeps tasks from starting, or return None. The text is worded to follow "but"."""
         if seconds := self.held_seconds():
             why = f": {shortened(self.hold_reason, 160)}" if self.hold_reason else ""
             return f"a handler has put the queue on hold for {math.ceil(seconds)} s more{why}"
@@ -90,10 +95,10 @@ class LimitRow(Row):
 
 
 class LimitRepository(Repository):
-    """Sets and reads limits, and counts the starts of tasks against them."""
+    """Sets and reads queue limits, and counts task starts against them."""
 
     def set(self, queue: str, rate: str | None, running: int | None, fair: bool) -> None:
-        """Replace the limits of a queue. A hold stays."""
+        """Replace the limits of a queue. An active hold is not affected."""
         queue = checked_limits(queue, rate, running, fair)
         pace = None if rate is None else Pace.of(rate)
         self._lock_or_add(queue)
@@ -103,16 +108,19 @@ class LimitRepository(Repository):
         next_at = None if pace is None or row.next_at is None else min(row.next_at, row.now + pace.interval_seconds)
         self._update(queue, rate=checked_rate(rate), running_max=running, fair=fair, next_at=next_at)
         self.execute(sa.delete(slots).where(slots.c.queue == queue))
-        if running is not None:  # Tasks that are running already count too.
+        if running is not None:  # Tasks that are already running count towards the new limit.
             claimed = sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks), tasks.c.queue == queue)
             self.execute(sa.insert(slots).from_select(["queue", "number"], claimed))
         self._changed(queue)
 
     def try_to_hold(self, queue: str, seconds: float, reason: str | None) -> bool:
-        """Let no task of a queue start for a time, unless it is held for longer. Return False if its row is locked."""
+        """Put a queue on hold, so that none of its tasks starts for `seconds`. A longer existing hold is kept.
+
+        Return False if the queue's row could not be locked in time.
+        """
         if not try_locking(self.connection, lambda: self._lock_or_add(queue), WAIT_MS):
             return False
-        self._lock_or_add(queue)  # On SQLite, `try_locking` does not call it.
+        self._lock_or_add(queue)  # On SQLite, `try_locking` does not call its callback.
         row = self.of_queues([queue])[queue]
         seconds = min(seconds, HOLD_SECONDS_MAX)
         if seconds > row.held_seconds():
@@ -120,7 +128,7 @@ class LimitRepository(Repository):
         return True
 
     def end_hold(self, queue: str) -> bool:
-        """Let a queue go on, and say whether it was held."""
+        """End the hold on a queue, and return whether the queue was on hold."""
         if not any(row.held_seconds() for row in self.of_queues([queue]).values()):
             return False
         self._update(queue, held_until=None, hold_reason=None)
@@ -138,12 +146,15 @@ class LimitRepository(Repository):
         }
 
     def of_queues(self, queues: Collection[str]) -> dict[str, LimitRow]:
-        """Return the rows of those queues that have one. Nothing is locked."""
+        """Return the limits of these queues by name, without locking. Queues without limits are omitted."""
         wanted = _limits(self.tables, is_one=len(queues) == 1)
         return {row.queue: row for row in self.fetch(LimitRow, wanted, **among_parameter("queues", list(queues)))}
 
     def lock_for_starts(self, queues: Collection[str]) -> dict[str, LimitRow | None]:
-        """Return each limited queue with its locked row, or with None if no task of it may start."""
+        """Lock the limits of these queues in preparation for a claim, and return them by queue name.
+
+        The value is None if no task in that queue may start now. Queues without limits are omitted.
+        """
         rows = self.of_queues(queues)
         locked = self._lock([queue for queue, row in rows.items() if row.starts()])
         for row in locked.values():
@@ -152,7 +163,7 @@ class LimitRepository(Repository):
         return dict.fromkeys(rows) | {queue: row for queue, row in locked.items() if row.starts()}
 
     def count_starts(self, limit: LimitRow, numbers: Sequence[int], now: float) -> None:
-        """Count tasks that were claimed at this time against the locked limits of their queue."""
+        """Count newly claimed tasks against their queue's rate limit and concurrency limit. `limit` must be locked."""
         if limit.rate is not None:
             pace = Pace.of(limit.rate)
             next_at = pace.first_start(limit.next_at, now) + len(numbers) * pace.interval_seconds
@@ -160,14 +171,17 @@ class LimitRepository(Repository):
         self._add_slots(limit, numbers)
 
     def refund_starts(self, counts: Mapping[str, int]) -> None:
-        """Give back to the rate of each queue the starts of so many tasks, which were claimed but did not run."""
+        """Refund the rate limit for tasks that were claimed but did not run. `counts` has their number per queue."""
         paced = [queue for queue, row in self.of_queues(counts).items() if row.rate is not None]
         for queue, row in self._lock(paced).items():
             if row.rate is not None and row.next_at is not None:
                 self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
-        """Give a slot to a locked task whose claim is resumed. Return False if its queue is full."""
+        """Take a slot for a locked task whose claim is being resumed.
+
+        Return False if the queue is at its concurrency limit, or if its limits could not be locked.
+        """
         limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
         if limit is None or limit.running_max is None:
             return True
@@ -181,10 +195,12 @@ class LimitRepository(Repository):
         if limit.running_max is not None:
             self.execute(_delete_free_slots(self.tables), of_queue=limit.queue)
             insert = _insert_slots(self.tables.slots, self.backend.insert_new)
-            self.backend.insert(self.connection, insert, [{"queue": limit.queue, "number": each} for each in numbers])
+            self.backend.insert(
+                self.connection, insert, [{"queue": limit.queue, "number": number} for number in numbers]
+            )
 
     def _lock(self, queues: Sequence[str]) -> dict[str, LimitRow]:
-        """Lock the rows of queues, and return them as they are then. Those that stay locked by others are left out."""
+        """Lock the limits of these queues, and return their current rows. Rows that cannot be locked are omitted."""
         if not queues:
             return {}
 
@@ -205,7 +221,10 @@ class LimitRepository(Repository):
         self.backend.execute(self.connection, _update(self.tables.limits), {"of_queue": queue, **values})
 
     def _changed(self, queue: str) -> None:
-        """Wake the queue's workers, and delete its locked row if no limit is left, so that claims are fast again."""
+        """Wake a queue's workers after its limits changed, and delete its locked limits row if no limit remains.
+
+        Claims are faster for a queue that has no such row.
+        """
         limits = self.tables.limits
         if any(row.is_empty() for row in self.of_queues([queue]).values()):
             self.execute(sa.delete(limits).where(limits.c.queue == queue))
@@ -213,21 +232,25 @@ class LimitRepository(Repository):
 
 
 def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[bool]:
-    """Whether any of the queues in the parameter `name` has a row. See `among_parameter`."""
+    """Build the SQL condition that any queue in the bind parameter `name` has limits. See `among_parameter`."""
     limits = tables.limits
     has_row = sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))
     if is_one:
         return has_row
     first = first_by(sa.select(limits.c.queue), limits.c.queue).scalar_subquery()
-    return sa.case((first.is_not(None), has_row), else_=sa.false())  # Usually one lookup saves one for each queue.
+    # The table is usually empty, and checking that first saves one lookup per queue.
+    return sa.case((first.is_not(None), has_row), else_=sa.false())
 
 
 def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
-    """Whether the task of a slot is running. SQLite may have given its number to a task of another queue."""
+    """Build the SQL condition that a slot's task is still running.
+
+    The queue is compared too, because SQLite may have reused the task's number for a task in another queue.
+    """
     slots = tables.slots
     tasks = tables.tasks
-    is_its = (tasks.c.state == states.RUNNING) & (tasks.c.queue == slots.c.queue)
-    task = sa.select(is_its).where(tasks.c.number == slots.c.number).correlate(slots)
+    is_occupying = (tasks.c.state == states.RUNNING) & (tasks.c.queue == slots.c.queue)
+    task = sa.select(is_occupying).where(tasks.c.number == slots.c.number).correlate(slots)
     return sa.func.coalesce(task.scalar_subquery(), sa.false(), type_=sa.Boolean)
 
 
@@ -237,7 +260,7 @@ def _all_limits(tables: Tables) -> sa.Select[Any]:
     slots = tables.slots
     tasks = tables.tasks
     running = sa.select(sa.func.count()).select_from(slots).where(slots.c.queue == limits.c.queue, _is_taken(tables))
-    # The expressions keep the planners off the index of all claimable tasks.
+    # The no-op expressions keep the query planners from using the index of all claimable tasks.
     is_claimable = (tasks.c.queue.concat("") == limits.c.queue, tasks.c.available_at + 0 <= NOW_ONCE)
     isolated = sa.select(tasks.c.available_at).where(in_state(tasks, states.PENDING), tasks.c.isolated_at.is_not(None))
     isolated = first_by(isolated.where(*is_claimable), tasks.c.isolated_at, tasks.c.number)
@@ -267,12 +290,12 @@ def _delete_free_slots(tables: Tables) -> sa.Delete:
 
 @cache
 def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.Insert:
-    """A task that runs again may still have its row."""
+    """Build an INSERT for slots that ignores duplicates, because a task may still have one from an earlier attempt."""
     return insert_new(slots, "queue", "number")
 
 
 def checked_limits(queue: object, rate: str | None, running: object, fair: object) -> str:
-    """Check the limits of a queue, and return its name. Raises InvalidEnvelope."""
+    """Validate a queue's name and limits, and return the name. Raises InvalidEnvelope."""
     checked_rate(rate)
     if running is not None:
         checked_int(running, "running", 1, RUNNING_MAX)

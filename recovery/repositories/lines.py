@@ -1,4 +1,8 @@
-"""Where a new task with a key goes: it gets the key, joins the line behind the holder, or does what `if_open` says."""
+"""Decides the initial state of new tasks that have a key.
+
+A new task acquires its key if the key is free, and is otherwise blocked behind the key's holder. With `if_open`, the
+new task may instead be skipped, or may replace earlier tasks.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +26,15 @@ from recovery.repositories.rows import NumberedRow
 from recovery.storage.schema import Tables
 from recovery.storage.sessions import finishing
 
-Numbered = tuple[int, NewMessage]
+NumberedMessage = tuple[int, NewMessage]
 
 
 class Start(NamedTuple):
-    """The first state of a task. If that is an end, it has a `reason`, or a `result` as canonical JSON.
+    """The initial state of a new task.
 
-    A debounced task has the time at which its burst began. `is_replaced` says that a debounce has cancelled it.
+    A task that ends immediately has either a `reason` or a `result`, which is canonical JSON. For a debounced task,
+    `burst_at` is the time at which its burst of messages began, and `is_replaced` is true if a later message in the
+    burst cancelled the task.
     """
 
     state: str = states.PENDING
@@ -39,7 +45,7 @@ class Start(NamedTuple):
 
 
 class OpenRow(NumberedRow):
-    """A task that holds its key, or waits for it."""
+    """The row of a task that holds its key or is waiting for it."""
 
     task_id: str
     message_id: str
@@ -50,7 +56,7 @@ class OpenRow(NumberedRow):
 
 @dataclass(frozen=True, slots=True)
 class OpenTask:
-    """An open task of a sender and key. It has a `row` unless it is new in this transaction."""
+    """An open task that `if_open` may apply to. `row` is None if the task is part of the batch being stored."""
 
     number: int
     task_id: str
@@ -60,18 +66,21 @@ class OpenTask:
 
     @classmethod
     def stored(cls, row: OpenRow) -> OpenTask:
-        """Return the task of a row."""
+        """Create an `OpenTask` from a database row."""
         return cls(row.number, row.task_id, retried_task_id(row.message_id) is not None, row.burst_at, row)
 
 
 class LineRepository(Repository):
-    """Lines new tasks up. Their keys are locked."""
+    """Queues new tasks behind their keys, and applies `if_open`. The keys must already be locked."""
 
-    def line_up(self, messages: Sequence[Numbered], holders: Holders, now: float) -> dict[int, Start]:
-        """Return how the tasks of new messages start, and note the new `holders`."""
+    def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, Start]:
+        """Return the initial state of each new task by number, and store any new key holders.
+
+        `holders` is updated in place.
+        """
         before = dict(holders)
         starts: dict[int, Start] = {}
-        lines: dict[tuple[str, str], list[Numbered]] = {}
+        lines: dict[tuple[str, str], list[NumberedMessage]] = {}
         for number, message in messages:
             name = name_of(message)
             holders[name] = holders[name] or number
@@ -84,18 +93,18 @@ class LineRepository(Repository):
         return starts
 
     def _line_up(
-        self, messages: Sequence[Numbered], name: str, holders: Holders, now: float, *, is_new_key: bool
+        self, messages: Sequence[NumberedMessage], name: str, holders: Holders, now: float, *, is_new_key: bool
     ) -> dict[int, Start]:
-        """Apply `if_open` to the messages of one sender for one key, one after the other."""
+        """Apply `if_open` to one sender's messages for one key, in order, and return their initial states."""
         first = messages[0][1]
         modes = set() if is_new_key else {message.if_open for _, message in messages}
-        own = {"queue": first.queue, "key": first.key, "sender": first.sender, "at": now}
+        parameters = {"queue": first.queue, "key": first.key, "sender": first.sender, "at": now}
         holder = None
         if modes & {UNIQUE, DEBOUNCE} and (
-            row := self.fetch_first(OpenRow, _holder(self.tables), **own, holder=holders[name])
+            row := self.fetch_first(OpenRow, _holder(self.tables), **parameters, holder=holders[name])
         ):
             holder = OpenTask.stored(row)
-        blocked = {row.number: OpenTask.stored(row) for row in self._lock_blocked(modes, own)}
+        blocked = {row.number: OpenTask.stored(row) for row in self._lock_blocked(modes, parameters)}
         starts: dict[int, Start] = {}
         cancelled: list[tuple[OpenTask, str]] = []
         debounced: set[int] = set()
@@ -120,60 +129,76 @@ class LineRepository(Repository):
         self._cancel([(task.row, reason) for task, reason in cancelled if task.row is not None], now)
         with_keep = {task.number for task, _ in cancelled if task.row is not None and task.row.keep is not None}
         EarlyDeletionRepository(self.unit).mark_replaced(sorted(debounced & with_keep))
-        for task, why in cancelled:
+        for task, reason in cancelled:
             if task.row is None:
-                starts[task.number] = Start(states.CANCELLED, why, is_replaced=task.number in debounced)
+                starts[task.number] = Start(states.CANCELLED, reason, is_replaced=task.number in debounced)
         return starts
 
-    def _lock_blocked(self, modes: set[str | None], own: dict[str, Any]) -> list[OpenRow]:
-        """Lock as many of the sender's blocked tasks as these values of `if_open` need."""
+    def _lock_blocked(self, modes: set[str | None], parameters: dict[str, Any]) -> list[OpenRow]:
+        """Lock and return the sender's blocked tasks that are needed to apply the `if_open` values in `modes`."""
         if modes <= {None}:
             return []
         if modes <= {None, DEBOUNCE}:
-            return self.fetch(OpenRow, _blocked_since_debounce(self.tables), **own)
+            return self.fetch(OpenRow, _blocked_since_debounce(self.tables), **parameters)
         only_first = modes.isdisjoint({REPLACE, DEBOUNCE})
-        rows = self.fetch(OpenRow, _blocked_of_sender(self.tables, only_first=only_first), **own)
+        rows = self.fetch(OpenRow, _blocked_of_sender(self.tables, only_first=only_first), **parameters)
         if rows and only_first:
-            rows += self.fetch(OpenRow, _last_blocked_of_sender(self.tables), **own)
+            rows += self.fetch(OpenRow, _last_blocked_of_sender(self.tables), **parameters)
         return rows
 
     def _try_to_replace(self, holder: OpenTask, message: NewMessage, now: float) -> bool:
-        """Lock a holder that has never begun. If somebody has locked it, it is being claimed or ended."""
+        """Return whether a debounced message may replace the key's holder, and lock the holder if so.
+
+        Only a holder that has never started and is not a retry can be replaced. A holder that another transaction has
+        locked is left alone, because it is being claimed or ended.
+        """
         if holder.burst_at is not None and now > holder.burst_at + DEBOUNCE_DELAYS_MAX * message.delay:
-            return False  # Senders that overlap would keep it locked, and every claim would skip it.
+            # The maximum delay has passed. Concurrent senders could otherwise keep the holder locked, so that every
+            # claim would skip it.
+            return False
         if holder.is_retry or holder.row is None:
             return not holder.is_retry
-        return bool(self.fetch(NumberedRow, _lock_unbegun(self.tables), holder=holder.number))
+        return bool(self.fetch(NumberedRow, _lock_unstarted(self.tables), holder=holder.number))
 
     def _cancel(self, replaced: Sequence[tuple[OpenRow, str]], now: float) -> None:
         self.update(self.tables.tasks, [row for row, _ in replaced], state=states.CANCELLED, ended_at=now)
-        ReplyRepository(self.unit).add([(row.number, row.reply_to, canonical_json(why)) for row, why in replaced], now)
+        ReplyRepository(self.unit).add(
+            [(row.number, row.reply_to, canonical_json(reason)) for row, reason in replaced], now
+        )
 
 
 def _skip_reason(
     message: NewMessage, holder: OpenTask | None, blocked: dict[int, OpenTask], ending_id: str | None
 ) -> str | None:
-    """Name the open task that makes a new one needless, if there is one. A task that ends with this send does not."""
+    """Return the reason for skipping a new message under `if_open="unique"` or `"skip"`, or None to keep it.
+
+    The reason names the open task that makes the message redundant. `ending_id` identifies a task that is finishing in
+    this transaction, which does not count as open.
+    """
     if message.if_open == UNIQUE:
         if message.parent and message.message_id.startswith(THEN_PREFIX):
             ending_id = message.parent.task_id
         other = holder if holder is not None and holder.task_id != ending_id else next(iter(blocked.values()), None)
         return None if other is None else states.SKIPPED_FOR_OPEN + other.task_id
-    # A retry may have read its input already, so it stands for no newer task, and nor does one before it.
+    # A retry may already have read its input, so it cannot substitute for a newer task. If the last blocked task is a
+    # retry, the tasks ahead of it cannot either.
     if message.if_open == SKIP and blocked and not next(reversed(blocked.values())).is_retry:
         return states.SKIPPED_FOR + next(task.task_id for task in blocked.values() if not task.is_retry)
     return None
 
 
 def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[OpenTask]:
-    """Return the blocked tasks that a message cancels. The work of a retry has begun, so a debounce spares it."""
+    """Return the blocked tasks that a new message cancels under `if_open="replace"` or `"debounce"`.
+
+    A debounce does not cancel a retry, because the retry continues work that has already begun.
+    """
     if message.if_open not in (REPLACE, DEBOUNCE):
         return []
     return [task for task in blocked.values() if message.if_open == REPLACE or not task.is_retry]
 
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
-    """Return the sender of a task, and then the columns of an `OpenRow` after its number."""
+    """Return the task's sender column, followed by all `OpenRow` columns except `number`."""
     tasks = tables.tasks
     inbox = tables.inbox
     ids = (
@@ -185,32 +210,41 @@ def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
 
 @cache
 def _holder(tables: Tables) -> sa.Select[Any]:
-    """Select the task `:holder`, if it is an open one of `:sender`. A stored end may not have passed the key on."""
+    """Build the query that selects the task `:holder`, provided that it is open and was sent by `:sender`.
+
+    A task can have ended without having passed its key on yet.
+    """
     tasks = tables.tasks
     sender, *others = _columns(tables)
     is_open = (tasks.c.ended_at.is_(None), tasks.c.deadline + 0 > sa.bindparam("at", type_=sa.Double))
-    is_its = (tasks.c.number == sa.bindparam("holder"), tasks.c.key.concat("") == sa.bindparam("key"))
-    return sa.select(tasks.c.number, *others).where(*is_its, *is_open, sender == sa.bindparam("sender"))
+    is_holder = (tasks.c.number == sa.bindparam("holder"), tasks.c.key.concat("") == sa.bindparam("key"))
+    return sa.select(tasks.c.number, *others).where(*is_holder, *is_open, sender == sa.bindparam("sender"))
 
 
 @cache
-def _lock_unbegun(tables: Tables) -> sa.Select[Any]:
-    """A restore clears `claimed_at`, but the journal still has every attempt that has ended."""
+def _lock_unstarted(tables: Tables) -> sa.Select[Any]:
+    """Build the query that locks the task `:holder` if it is pending and has never been claimed.
+
+    The journal is checked too, because a restore clears `claimed_at` but keeps the entries for earlier attempts.
+    """
     tasks = tables.tasks
     journal = tables.journal
     attempt = sa.select(journal.c.fence).where(journal.c.number == tasks.c.number, journal.c.subject == TASK).limit(1)
-    is_unbegun = (
+    is_unstarted = (
         tasks.c.state.concat("") == states.PENDING,
         tasks.c.claimed_at.is_(None),
         attempt.scalar_subquery().is_(None),
     )
-    task = sa.select(tasks.c.number).where(tasks.c.number == sa.bindparam("holder"), *is_unbegun)
+    task = sa.select(tasks.c.number).where(tasks.c.number == sa.bindparam("holder"), *is_unstarted)
     return task.with_for_update(key_share=True, skip_locked=True)
 
 
 @cache
 def _blocked_of_sender(tables: Tables, *, only_first: bool) -> sa.Select[Any]:
-    """A task whose deadline has passed does not count: it will never run."""
+    """Build the query that locks the tasks from `:sender` that are blocked on a key, in order of receipt.
+
+    Tasks whose deadline has passed are excluded, because they will never run.
+    """
     tasks = tables.tasks
     sender, *others = _columns(tables)
     rows = blocked_tasks(tasks, sa.bindparam("queue"), sa.bindparam("key")).add_columns(*others)
@@ -226,7 +260,10 @@ def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
-    """The sender's last debounced task has replaced those before it. PostgreSQL may still have their index entries."""
+    """Build the query that locks the sender's blocked tasks, starting from its latest debounced task.
+
+    That task already replaced the earlier ones. Starting there avoids scanning their dead index entries on PostgreSQL.
+    """
     tasks = tables.tasks
     rows = _blocked_of_sender(tables, only_first=False)
     last = tasks.alias("last")

@@ -1,4 +1,4 @@
-"""The progress and the last output of tasks. Workers send them along with their exchanges."""
+"""Storage for the progress and the latest output of tasks. Workers report both as part of their exchanges."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from recovery.repositories.rows import NumberedRow, TaskRow
 
 
 class LogRow(NumberedRow):
-    """The log of a task."""
+    """The stored progress and output of a task."""
 
     fence: int
     progress: str | None
@@ -26,16 +26,16 @@ class LogRow(NumberedRow):
 
 
 class LogRepository(Repository):
-    """Keeps one bounded row for each task that has reported anything."""
+    """Stores one row of limited size for each task that has reported progress or output."""
 
     def add(self, reports: Sequence[tuple[TaskRow, Log]]) -> None:
-        """Add to the logs of locked, running tasks. Output that an attempt repeats is added once."""
+        """Append reports to the logs of locked, running tasks. Output that an attempt reports twice is stored once."""
         logs = self.tables.logs
         is_reported = is_among(logs.c.number, "numbers", is_one=len(reports) == 1)
         numbers = among_parameter("numbers", [row.number for row, _ in reports])
         deleted = self.fetch(LogRow, sa.delete(logs).where(is_reported).returning(logs), **numbers)
         stored = {row.number: row for row in deleted}
-        self.insert(logs, [_extended(stored.get(row.number), row, report) for row, report in reports])
+        self.insert(logs, [_appended_row(stored.get(row.number), row, report) for row, report in reports])
 
     def find(self, task_id: str) -> Log | None:
         """Return the log of a task, or None if it has none."""
@@ -48,7 +48,7 @@ class LogRepository(Repository):
         return None if row is None else Log(row.progress, row.fraction, row.output, row.characters, row.reported_at)
 
 
-def _extended(stored: LogRow | None, task: TaskRow, report: Log) -> dict[str, Any]:
+def _appended_row(stored: LogRow | None, task: TaskRow, report: Log) -> dict[str, Any]:
     first_fence = task.fence - task.resumes
     output, characters = ("", 0) if stored is None else (stored.output, stored.characters)
     repeated = stored.attempt_characters if stored is not None and stored.fence == first_fence else 0

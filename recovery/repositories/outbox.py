@@ -1,4 +1,4 @@
-"""`OutboxRepository`: what users call to claim, settle and read replies. `replies` has the rules and the SQL."""
+"""`OutboxRepository`, the public API for claiming, settling and reading replies. The module `replies` implements it."""
 
 from __future__ import annotations
 

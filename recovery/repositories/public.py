@@ -1,4 +1,4 @@
-"""What the five public repositories have in common: each call works in a unit of its own."""
+"""The base class of the five public repositories, and the code that runs each of their calls in a new `Unit`."""
 
 from __future__ import annotations
 
@@ -20,16 +20,19 @@ T = TypeVar("T")
 R = TypeVar("R")
 _Public = TypeVar("_Public", bound="PublicRepository")
 BatchWork: TypeAlias = Callable[[Unit, Sequence[T]], Sequence[R]]
-"""Does the same for each item, and returns their answers in order. It must be harmless to repeat."""
+"""A function that processes a batch of items and returns their results in order. It must be safe to retry."""
 Groups: TypeAlias = dict[BatchWork[Any, Any], GroupCommit[Any, Any]]
 _Call: TypeAlias = tuple["Units", BatchWork[T, R], T]
 ROW_LOCK_SECONDS: Final = 0.1
-"""How long calls that share a transaction wait for a row that one of them needs."""
+"""The row lock timeout for a transaction that several calls share through group commit."""
 _checked_locations: Final[WeakKeyDictionary[sa.Dialect, set[tuple[str, str]]]] = WeakKeyDictionary()
 
 
 class Units:
-    """Runs work in a transaction of the library, or in a savepoint of the caller. The options are the runner's."""
+    """Runs functions that take a `Unit`, either in a new transaction or in a savepoint of the caller's transaction.
+
+    Keyword options are passed on to `runner`.
+    """
 
     def __init__(self, runner: Savepoints | Transactions, settings: Settings, groups: Groups | None = None) -> None:
         self.runner = runner
@@ -37,20 +40,22 @@ class Units:
         self._groups = groups
 
     def read(self, work: Callable[[Unit], R], *, by_index: bool = False) -> R:
-        """Run work that only reads."""
+        """Run a function that only reads from the database, and return its result."""
         return self.runner.read(lambda connection: work(self._unit(connection)), by_index=by_index)
 
     def write(self, work: Callable[[Unit], R], **options: Any) -> R:
-        """Run work. If it raises, all of it is undone."""
+        """Run a function that writes to the database. If it raises an exception, its changes are rolled back."""
         return self.runner.write(lambda connection: work(self._unit(connection)), **options)
 
     def _unit(self, connection: sa.Connection) -> Unit:
         return Unit(connection, self.settings)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
-        """Run work for one item. With `groups`, concurrent calls of the same work share a transaction.
+        """Run the batch function `work` for a single item, and return that item's result.
 
-        Unless the work `searches`, a caller's transaction saves the two statements that set up the planner.
+        If group commit is enabled, concurrent calls with the same function share one transaction. Pass `searches=False`
+        if the function needs no index lookups. In a caller's transaction, this saves the two statements that configure
+        the query planner.
         """
         if self._groups is None:
             return self.write(lambda unit: work(unit, [item]), by_index=searches)[0]
@@ -61,9 +66,10 @@ class Units:
 
 
 class _CheckedUnits(Units):
-    """Checks the revision of the tables, once for each engine and search path.
+    """A `Units` that also verifies the schema revision, once per engine and search path.
 
-    The check is a part of the work: on SQLite, a transaction that has read before it writes cannot wait for the lock.
+    The check runs as part of the first operation instead of before it. On SQLite, a transaction that reads before it
+    writes cannot wait for the write lock.
     """
 
     runner: Savepoints
@@ -72,7 +78,7 @@ class _CheckedUnits(Units):
         tables = self.settings.tables
         location = (tables.prefix, connection.schema_for_object(tables.version) or self.runner.caller.search_path)
         checked = _checked_locations.setdefault(connection.dialect, set())
-        # If the tables are missing, the work fails, and the runner explains why.
+        # If the tables are missing, the operation itself fails, and the runner reports the cause.
         if location not in checked and stored_revision(connection, tables) is not None:
             check_schema(connection, tables)
             checked.add(location)
@@ -85,14 +91,21 @@ def _write_one(call: _Call[T, R]) -> R:
 
 
 def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
-    """The settings of the calls differ only in their principal, which was used when the items were checked."""
+    """Run a group of calls as one batch in a single transaction.
+
+    The first call's settings are used for all. The settings differ only in the principal, which was already applied
+    when the items were validated.
+    """
     (units, work, _) = calls[0]
     items = [item for _, _, item in calls]
     return units.write(lambda unit: work(unit, items), repeatable=True, row_lock_seconds=ROW_LOCK_SECONDS)
 
 
 class PublicRepository:
-    """Works in your transaction, under the rules of `Queue.on`: each call has a savepoint, and none commits."""
+    """Base class for repositories that run in your transaction.
+
+    As with `Queue.on`, each call runs in a savepoint and never commits.
+    """
 
     _queue_units: Units | None = None
 
@@ -105,7 +118,8 @@ class PublicRepository:
             raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
         self.connection = connection
         self.settings = Settings() if settings is None else settings
-        if not is_session(connection):  # A session may not be usable yet, and would keep a connection.
+        # A session may not be usable yet, and inspecting it would check out a connection.
+        if not is_session(connection):
             self.settings = self.settings.for_backend(checked_backend(connection))
 
     @property
@@ -117,7 +131,10 @@ class PublicRepository:
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
-    """Return a repository that has no connection of its own, and works in the units of a queue or a receiver."""
+    """Create a public repository that runs its calls through `units` instead of on a connection of its own.
+
+    Queues and receivers use this to run repository methods in their own transactions.
+    """
     repository = kind.__new__(kind)
     repository.settings = units.settings
     repository._queue_units = units

@@ -1,4 +1,4 @@
-"""Whether there is something for those who wait, and when there will be. Nothing is locked or changed."""
+"""Read-only polling queries that report whether tasks, replies or results are ready, or when they will be."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ NAME: Final[sa.BindParameter[str]] = sa.bindparam("name", type_=sa.Text)
 
 
 class ReadinessRepository(Repository):
-    """Each method answers by index, however many rows are pending."""
+    """Polls for ready tasks and replies. All queries use an index, so they stay fast with a large backlog."""
 
     def of_queues(self, queues: Collection[str]) -> dict[str, Outlook]:
-        """Look for tasks that are claimable, and that the limits of their queue let start."""
+        """Report for each queue whether it has a claimable task that the queue's limits allow to start."""
         return {name: self._of_queue(name) for name in queues}
 
     def _of_queue(self, name: str) -> Outlook:
@@ -39,7 +39,7 @@ class ReadinessRepository(Repository):
         return Outlook(ready_seconds, outlook.next_seconds if next_seconds is None else next_seconds)
 
     def of_recipients(self, recipients: Collection[str]) -> dict[str, Outlook]:
-        """Look for claimable replies."""
+        """Report for each recipient whether it has a claimable reply."""
         return {
             name: _outlook(
                 self.execute(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), recipient=name).one()
@@ -48,7 +48,7 @@ class ReadinessRepository(Repository):
         }
 
     def of_tasks(self, task_ids: Collection[str]) -> dict[str, Outlook]:
-        """Look for tasks that have ended, and have no open retry."""
+        """Report for each task whether it has ended and has no open retry."""
         statement = _ended_tasks(self.tables, is_one=len(task_ids) == 1)
         rows = self.execute(statement, **among_parameter("task_ids", list(task_ids))).all()
         tasks = LookupRepository(self.unit)
@@ -57,7 +57,11 @@ class ReadinessRepository(Repository):
 
 
 def _outlook(row: Any) -> Outlook:
-    """The time is read last, so that a row which becomes claimable during the statement is in one of the answers."""
+    """Convert the result row of a polling query into an `Outlook`.
+
+    The query reads the current time last. An item that becomes claimable while the query runs is therefore reported as
+    either ready or upcoming, and is never missed.
+    """
     next_at, first_at, now = row[:3]
     is_ready = first_at is not None and first_at <= now
     return Outlook(now - first_at if is_ready else None, None if next_at is None else next_at - now)
@@ -66,7 +70,7 @@ def _outlook(row: Any) -> Outlook:
 def _next_and_first(
     table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
 ) -> list[sa.ScalarSelect[float]]:
-    """When the next pending row becomes claimable, and the earliest such time, which may have passed."""
+    """Build two subqueries over the pending rows: the earliest future `available_at`, and the earliest overall."""
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
     first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]
@@ -74,7 +78,10 @@ def _next_and_first(
 
 @cache
 def _pending_tasks(tables: Tables) -> sa.Executable:
-    """The index is in order of time only within a priority, so each priority is looked up by itself."""
+    """Build the polling query for the pending tasks in the queue `:name`.
+
+    Each priority is looked up separately, because the index is ordered by time only within a priority.
+    """
     tasks = tables.tasks
     numbers = (sa.select(sa.literal_column(str(n), sa.Integer).label("priority")) for n in range(PRIORITY_MAX + 1))
     priorities = sa.union_all(*numbers).subquery("priorities")

@@ -1,4 +1,7 @@
-"""The receipts: which replies a receiver has stored. Each is stored in one transaction with its effect."""
+"""Receipts, which record the replies that a receiver has processed.
+
+A receipt is stored in the same transaction as the reply's effect, so that each reply takes effect once.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from recovery.storage.clock import NOW
 from recovery.storage.execution_options import set_plain_options
 
 Apply = Callable[[sa.Connection, str, str], object]
-"""`apply(connection, reply_id, payload)`: what the receiver does with a reply, on the connection of the receipt."""
+"""The receiver's callback `apply(connection, reply_id, payload)`, which runs in the receipt's transaction."""
 
 STORED: Final = "stored"
 REPLY_BYTES_MAX: Final = 64 * 1024 * 1024 + 4096
@@ -36,7 +39,7 @@ class ReceiptRepository(PublicRepository):
         it is a duplicate, and commit both together. Raises PayloadCollision if the id is already stored with a
         different payload.
         """
-        apply = _with_own_errors(apply)
+        apply = _wrap_schema_errors(apply)
         return self._units.write(
             lambda unit: EffectRepository(unit).accept(reply_id, payload, apply), repeatable=True, by_index=False
         )
@@ -65,12 +68,14 @@ class EffectRepository(Repository):
             return Receipt(STORED, reply_id, duplicate=True)
         if apply is not None:
             _refuse_awaitable(apply(self.connection, reply_id, payload))
-            self._check_same(reply_id, row["content_hash"])  # It is gone if `apply` has ended the transaction.
+            # The receipt is gone if `apply` rolled the transaction back.
+            self._check_same(reply_id, row["content_hash"])
         return Receipt(STORED, reply_id, duplicate=False)
 
     def _check_same(self, reply_id: str, content_hash: str) -> None:
         receipts = self.tables.receipts
-        # PostgreSQL waits for a synchronous standby only after a lock or a write, and a duplicate is durable, too.
+        # Lock the row, because the response to a duplicate must be durable too. PostgreSQL waits for a synchronous
+        # standby only if the transaction locked or wrote a row.
         stored = sa.select(receipts.c.content_hash).where(receipts.c.reply_id == reply_id)
         with self.unit.preferring_indexes():
             stored_hash = self.connection.execute(stored.with_for_update(read=True, key_share=True)).scalar()
@@ -80,13 +85,13 @@ class EffectRepository(Repository):
             raise PayloadCollision(reply_id, "A reply never changes, so check where this one came from.")
 
     def seen(self, reply_id: str) -> bool:
-        """Whether the receipt of a reply is stored."""
+        """Return whether a receipt is stored for this reply."""
         receipts = self.tables.receipts
         stored = sa.select(receipts.c.reply_id).where(receipts.c.reply_id == reply_id)
         return is_text_key(reply_id) and self.connection.execute(stored).first() is not None
 
     def effect_count(self) -> int:
-        """Return how many effects were applied."""
+        """Return the number of stored receipts."""
         return self.connection.execute(sa.select(sa.func.count()).select_from(self.tables.receipts)).scalar_one()
 
 
@@ -102,13 +107,16 @@ def _check_payload(payload: object) -> None:
 
 
 def check_apply(apply: object) -> None:
-    """Raise Misconfigured unless this is a plain function, or None."""
+    """Raise Misconfigured unless `apply` is a synchronous callable or None."""
     if apply is not None and (not callable(apply) or inspect.iscoroutinefunction(apply)):
         raise Misconfigured("apply must be a plain function. It runs on the connection of the receipt.")
 
 
-def _with_own_errors(apply: Apply | None) -> Apply | None:
-    """Return `apply` such that a missing table of its own is not taken for one that `recovery migrate` creates."""
+def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
+    """Wrap the `apply` callback so that a missing table or column is reported as an error in the callback.
+
+    Otherwise the error would be mistaken for a missing library table, which `recovery migrate` creates.
+    """
     check_apply(apply)
     if apply is None:
         return None
@@ -126,8 +134,8 @@ def _with_own_errors(apply: Apply | None) -> Apply | None:
     return call
 
 
-def _refuse_awaitable(answer: object) -> None:
-    if inspect.isawaitable(answer):
-        if inspect.iscoroutine(answer):
-            answer.close()
+def _refuse_awaitable(result: object) -> None:
+    if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
+            result.close()
         raise Misconfigured("apply must be a plain function. It returned an awaitable, so nothing was done.")

@@ -1,4 +1,4 @@
-"""The rows of the outbox: the result of each ended task, and its reply, which dispatchers claim and deliver."""
+"""The outbox table, which stores each ended task's result and the reply that dispatchers claim and deliver."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ from recovery.storage.schema import Tables, in_state
 
 REPLIES_MAX: Final = 100_000
 ABSENT_SECONDS: Final = 1.0
-"""How long to wait for a receiver that cannot be reached."""
+"""The minimum delay before the next delivery attempt when the receiver was unreachable."""
 GIVE_UP_SECONDS: Final = 259_200.0
-"""3 days: without `delivery_attempts`, a delivery is tried for that long."""
-OF_MESSAGE: Final = ("task_id", "sender", "message_id", "parent", "root")
-"""The columns of the message that a reply is made from."""
+"""How long a failing delivery is retried (3 days) if the `delivery_attempts` setting is None."""
+MESSAGE_COLUMNS: Final = ("task_id", "sender", "message_id", "parent", "root")
+"""The inbox columns that are needed to build a reply."""
 
 
 class ReplyContentRow(MessageRow):
-    """What the payload of a reply is made from. `status` is the state of its task."""
+    """The columns needed to build a reply's payload. `status` is the state of the reply's task."""
 
     parent: int | None
     root: int | None
@@ -53,11 +53,14 @@ class ReplyContentRow(MessageRow):
 
 
 class ClaimableReplyRow(PlacedRow, ReplyContentRow):
-    """A reply that a claim has locked. All have the same queue and priority."""
+    """A reply that was locked in order to be claimed. For bookmarks, all replies share one queue and priority."""
 
 
 class StoredReplyRow(ReplyContentRow):
-    """A whole reply. One that is only `kept` has no recipient, and is never shown as a reply."""
+    """A reply with all of its columns.
+
+    A row in the state `kept` only stores a task's result. It has no recipient, and is never shown as a reply.
+    """
 
     state: str
     fence: int
@@ -72,7 +75,7 @@ class StoredReplyRow(ReplyContentRow):
 
 
 class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
-    """The locks and claims of replies."""
+    """Locks replies and validates their claims."""
 
     subject = REPLY
     id_prefix: ClassVar[str] = REPLY_PREFIX
@@ -94,7 +97,7 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
 
 class DeliveryRepository(Repository):
-    """What becomes of a claimed delivery. Replies and the notices of questions each give it their `leases`."""
+    """Renews, settles and replays deliveries. `leases` determines whether it works on replies or question notices."""
 
     def __init__(self, leases: ReplyLeases) -> None:
         super().__init__(leases.unit)
@@ -102,7 +105,7 @@ class DeliveryRepository(Repository):
         self.table = leases.table
 
     def renew(self, delivery: Delivery) -> Delivery:
-        """Start a new lease."""
+        """Extend the lease of a delivery, and return the updated delivery."""
         row = self.leases.lock_valid(self._task_id(delivery), delivery)
         lease_until = row.now + self.settings.delivery_lease_seconds
         self.update(self.table, [row], lease_until=lease_until)
@@ -127,7 +130,7 @@ class DeliveryRepository(Repository):
         if delivered:
             return self._end(states.SENT, row, None)
         if not reached:
-            # Not in the journal: this can happen every second for days.
+            # Write no journal entry, because this can happen every second for days.
             again: dict[str, Any] = {"available_at": row.now + max(ABSENT_SECONDS, delay), "attempts": row.attempts - 1}
             self.update(self.table, [row], state=states.PENDING, lease_until=None, last_error=text, **again)
             return states.PENDING
@@ -142,7 +145,10 @@ class DeliveryRepository(Repository):
             self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED, Kind.LEASE_EXPIRED)
 
     def _end_attempt(self, row: ReplyRow, available_at: float, error: str, kind: Kind = Kind.FAILED) -> str:
-        """Try again, or give up (clause 7.10)."""
+        """End a failed delivery attempt, and either schedule a retry or mark the row as dead (clause 7.10).
+
+        Return the new state.
+        """
         failing_since = row.claimed_at if row.failing_since is None else row.failing_since
         assert failing_since is not None  # The row is claimed.
         attempts_max = self.settings.delivery_attempts
@@ -156,7 +162,7 @@ class DeliveryRepository(Repository):
         return state
 
     def revive(self, row: ReplyRow, by: str | None, why: str | None) -> None:
-        """Make a locked row that is dead pending, with new attempts."""
+        """Make a locked, dead reply or notice pending again, and reset its attempt count."""
         journal = JournalEntryRepository(self.unit)
         journal.add(self.leases.subject, [row], row.last_error or "", ended_at=row.ended_at)
         journal.add_action(REPLAY, row, by, why)
@@ -171,7 +177,7 @@ class DeliveryRepository(Repository):
 
 
 class ReplyRepository(Repository):
-    """Stores, claims and reads replies. The docstrings of `OutboxRepository` say what callers see."""
+    """Stores, claims and reads replies. See `OutboxRepository` for the documentation of the public behaviour."""
 
     subject = REPLY
 
@@ -182,13 +188,14 @@ class ReplyRepository(Repository):
 
     @property
     def deliveries(self) -> DeliveryRepository:
-        """Renews and settles the claimed replies."""
+        """The repository that renews and settles claimed replies."""
         return DeliveryRepository(self.leases)
 
     def add(self, ended: Iterable[tuple[int, str | None, str]], now: float, change: Change | None = None) -> None:
-        """Store the results of tasks that end now. An item has the number, the recipient, and the result as JSON.
+        """Store the results of tasks that are ending, given as `(number, recipient, result JSON)` tuples.
 
-        `change` is the one that ends these tasks, unless they are new.
+        `change` is the update that ends the tasks, and is applied together with the insert. Omit it if the caller
+        writes the task rows itself.
         """
         rows = [
             {
@@ -208,11 +215,11 @@ class ReplyRepository(Repository):
             self.unit.announce(topics.OUTBOX)
 
     def claim(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
-        """Claim the reply that has waited longest, of all or of these recipients."""
+        """Claim the reply that has waited longest, optionally only among the replies to `recipients`."""
         return next(iter(self.claim_batch(owner, 1, recipients)), None)
 
     def claim_batch(self, owner: str, limit: int, recipients: Sequence[str] | None = None) -> list[Delivery]:
-        """Claim the replies that have waited longest."""
+        """Claim up to `limit` replies, starting with the one that has waited longest."""
         checked_text(owner, "owner")
         if recipients is None and self.settings.principal is not None:
             recipients = (self.settings.principal,)
@@ -234,20 +241,23 @@ class ReplyRepository(Repository):
     def _search(self, names: Sequence[str] | None, limit: int, bookmark: Mapping[str, Any]) -> list[ClaimableReplyRow]:
         kind = {"for_recipient": names is not None, "has_bookmark": bool(bookmark)}
         claimable = _claimable(self.tables, self.connection.dialect.name, **kind)
-        parameter_sets = [{"limit": limit, **bookmark, **recipient} for recipient in _of_each(names)]
+        parameter_sets = [{"limit": limit, **bookmark, **recipient} for recipient in _recipient_parameters(names)]
         rows = self.leases.lock_claimable(ClaimableReplyRow, claimable, parameter_sets, self.deliveries.update_overdue)
         return sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
 
     def has_open(self, recipients: Sequence[str] | None) -> bool:
-        """Whether a reply to anybody, or to one of these recipients, is pending or being delivered."""
+        """Return whether any reply to `recipients` is pending or being delivered. None means all recipients."""
         names = None if recipients is None else checked_names(recipients, "recipients")
         any_open = _any_open(self.table, for_recipient=names is not None)
-        return any(self.execute(any_open, **recipient).scalar() is not None for recipient in _of_each(names))
+        return any(
+            self.execute(any_open, **recipient).scalar() is not None for recipient in _recipient_parameters(names)
+        )
 
     def _payload(self, row: ReplyContentRow) -> str:
-        """Return the payload of a reply. That of a retry names the first task, which the sender knows.
+        """Build the payload of a reply.
 
-        That of a child names the root of its chain.
+        The reply to a retry includes the original task's id, because that is the id that the sender has. The reply to a
+        child task includes the id of the chain's root task.
         """
         first = task_id(row.sender, own_message_id(row.message_id)) if retried_task_id(row.message_id) else None
         root = None
@@ -257,7 +267,7 @@ class ReplyRepository(Repository):
         return reply_payload(row.task_id, row.status, row.result, retry_of=first, root=root)
 
     def recipients(self) -> list[str]:
-        """Return the names for whom a reply can be delivered now. An index answers this, name by name."""
+        """Return the recipients that have a reply ready for delivery. This takes one index lookup per recipient."""
         names = []
         last = ""
         while row := self.execute(_next_recipient(self.table), last=last).first():
@@ -266,7 +276,7 @@ class ReplyRepository(Repository):
         return names
 
     def lock(self, task_ids: Iterable[str]) -> None:
-        """Lock the replies of some tasks at once, so that batches in opposite orders do not wait for each other."""
+        """Lock the replies of these tasks in one statement, so that batches in different orders cannot deadlock."""
         self.leases.lock(task_ids)
 
     def overdue_ids(self) -> Sequence[str]:
@@ -274,13 +284,13 @@ class ReplyRepository(Repository):
         return self.leases.overdue_ids()
 
     def update_if_overdue(self, task_id: str) -> bool:
-        """Update one reply, and say whether its lease had expired."""
+        """End the delivery attempt for a task's reply if its lease has expired, and return whether it had."""
         rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
         self.deliveries.update_overdue(rows)
         return bool(rows)
 
     def replay(self, reply_id: str, by: str | None, why: str | None) -> None:
-        """Make a dead reply pending, with new attempts."""
+        """Make a dead reply pending again, and reset its attempt count."""
         task_id = str(reply_id).removeprefix(REPLY_PREFIX)
         row = self.leases.lock_one(task_id)
         if row is None:
@@ -328,7 +338,7 @@ class ReplyRepository(Repository):
         return self.fetch_first(StoredReplyRow, _stored(self.tables).where(self.table.c.number == number))
 
     def as_reply(self, row: StoredReplyRow) -> Reply:
-        """Return the record of a row of `ReplyRepository.stored`."""
+        """Convert a stored reply row into a public `Reply`."""
         return Reply(
             reply_id=reply_id(row.task_id),
             task_id=row.task_id,
@@ -348,13 +358,16 @@ class ReplyRepository(Repository):
         )
 
 
-def _of_each(names: Sequence[str] | None) -> list[dict[str, str]]:
-    """Return the parameters of a statement for each recipient, or those of one statement for all."""
+def _recipient_parameters(names: Sequence[str] | None) -> list[dict[str, str]]:
+    """Return one set of query parameters per recipient, or a single empty set if `names` is None (all recipients)."""
     return [{}] if names is None else [{"recipient": name} for name in names]
 
 
 def line_of(outbox: sa.Table, *, for_recipient: bool) -> tuple[list[sa.ColumnElement[bool]], list[sa.Column[Any]]]:
-    """Return the conditions and the order by which an index has the pending replies to `:recipient`, or to all."""
+    """Return the WHERE conditions and ORDER BY columns for reading pending replies through an index.
+
+    With `for_recipient`, the conditions select only the replies to `:recipient`.
+    """
     if for_recipient:
         is_wanted = is_same(outbox.c.recipient, sa.bindparam("recipient", type_=sa.Text))
         return [is_wanted], [outbox.c.recipient, outbox.c.available_at]
@@ -363,7 +376,7 @@ def line_of(outbox: sa.Table, *, for_recipient: bool) -> tuple[list[sa.ColumnEle
 
 @cache
 def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmark: bool) -> sa.Select[Any]:
-    """Lock the replies that have waited longest, with what their payload is made from."""
+    """Build the query that locks the longest-waiting replies and reads the columns needed for their payloads."""
     tasks = tables.tasks
     inbox = tables.inbox
     outbox = tables.outbox
@@ -373,14 +386,17 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
     joined = sa.join(rows, inbox, is_same(inbox.c.number, rows.c.number))
     joined = joined.join(tasks, is_same(tasks.c.number, rows.c.number))
     reply = [rows.c[name] for name in ("number", "available_at", "recipient", "fence", "attempts", "result")]
-    message = [inbox.c[name] for name in OF_MESSAGE]
+    message = [inbox.c[name] for name in MESSAGE_COLUMNS]
     others = (rows.c.priority, rows.c.table_id, tasks.c.state.label("status"), NOW.label("now"))
     return sa.select(*reply, *message, *others).select_from(joined)
 
 
 @cache
 def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
-    """The first name after `:last` with a pending reply, and whether one can be delivered now."""
+    """Build the query for the next recipient after `:last` that has a pending reply.
+
+    The column `is_ready` is true if one of that recipient's replies can be delivered now.
+    """
     later = outbox.c.recipient > sa.bindparam("last", type_=sa.Text)
     rows = sa.select(outbox.c.recipient, (outbox.c.available_at <= NOW_ONCE).label("is_ready"))
     return first_by(rows.where(in_state(outbox, states.PENDING), later), outbox.c.recipient, outbox.c.available_at)
@@ -388,7 +404,10 @@ def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
 
 @cache
 def _any_open(outbox: sa.Table, *, for_recipient: bool) -> sa.Select[Any]:
-    """Select the number of a reply that is pending or being delivered, or NULL. The last ones are not dead rows."""
+    """Build the query for the number of any reply that is pending or being delivered, or NULL if there is none.
+
+    The indexes are read backwards, because dead rows accumulate at their start.
+    """
     wanted, order = line_of(outbox, for_recipient=for_recipient)
     rows = sa.select(outbox.c.number).where(*wanted)
     pending = first_by(rows.where(in_state(outbox, states.PENDING)), *(column.desc() for column in order))
@@ -402,6 +421,6 @@ def _stored(tables: Tables) -> sa.Select[Any]:
     inbox = tables.inbox
     outbox = tables.outbox
     joined = sa.join(outbox, inbox, inbox.c.number == outbox.c.number).join(tasks, tasks.c.number == outbox.c.number)
-    message = [inbox.c[name] for name in OF_MESSAGE]
+    message = [inbox.c[name] for name in MESSAGE_COLUMNS]
     columns = (*message, tasks.c.state.label("status"), tasks.c.ended_at.label("created_at"))
     return sa.select(outbox, *columns).select_from(joined)

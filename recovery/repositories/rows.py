@@ -1,6 +1,6 @@
-"""Typed rows, and the rules that need only one row.
+"""Typed classes for query results, with the rules that depend on only a single row.
 
-A class here declares the columns that code may rely on. `Repository.fetch` checks that a query returns them.
+Each class declares the columns that code may rely on. `Repository.fetch` checks that the query returns them.
 """
 
 from __future__ import annotations
@@ -16,15 +16,19 @@ from recovery.model.messages import Claim
 
 
 class Row:
-    """A row of a query. At run time it is also a named tuple of all columns."""
+    """Base class for typed result rows. At run time, each row is also a named tuple of all selected columns."""
 
     def _asdict(self) -> dict[str, Any]:
-        raise NotImplementedError  # The named tuple has it.
+        raise NotImplementedError  # The named tuple implements this method.
 
 
 @cache
 def row_maker(row_type: type[Row], columns: tuple[str, ...]) -> Callable[[Iterable[Any]], Any]:
-    """Return what makes rows from the values of these columns. Their fields are faster than those of SQLAlchemy's."""
+    """Return a factory that builds a `row_type` instance from the values of `columns`.
+
+    The rows are named tuples, whose attribute access is faster than that of SQLAlchemy's rows. Raises TypeError if
+    `columns` lacks a column that `row_type` declares.
+    """
     declared = {name for base in row_type.__mro__ for name in inspect.get_annotations(base)}
     if missing := declared.difference(columns):
         raise TypeError(f"The query lacks these columns of {row_type.__name__}: {', '.join(sorted(missing))}")
@@ -33,13 +37,13 @@ def row_maker(row_type: type[Row], columns: tuple[str, ...]) -> Callable[[Iterab
 
 
 class NumberedRow(Row):
-    """Any row that belongs to a message."""
+    """A row that is identified by `number`, the internal id that a message shares with its task and reply."""
 
     number: int
 
 
 class MessageRow(Row):
-    """The ids of a message."""
+    """A row with the identifiers of a message."""
 
     task_id: str
     sender: str
@@ -47,7 +51,7 @@ class MessageRow(Row):
 
 
 class ClaimableRow(NumberedRow):
-    """What a claim needs of a pending task or reply."""
+    """The columns needed to claim a pending task or reply."""
 
     available_at: float
     fence: int
@@ -56,7 +60,7 @@ class ClaimableRow(NumberedRow):
 
 
 class LeaseRow(NumberedRow):
-    """The state of a task or reply. If the row was locked, `now` is the time after the lock."""
+    """The state and claim columns of a task or reply. If the row was locked, `now` was read after locking."""
 
     state: str
     fence: int
@@ -69,20 +73,20 @@ class LeaseRow(NumberedRow):
     now: float
 
     def has_lease_expired(self) -> bool:
-        """Whether the row is claimed, and its lease has expired. No other row has a lease."""
+        """Return whether the row is claimed and its lease has expired. Only claimed rows have a lease."""
         return self.lease_until is not None and self.lease_until <= self.now
 
     def is_late(self) -> bool:
-        """Whether the row is open, and its deadline has passed. Only tasks have one."""
+        """Return whether the row is open and its deadline has passed. Only tasks have a deadline."""
         return False
 
     def is_overdue(self) -> bool:
-        """Whether the lease has expired or the deadline has passed."""
+        """Return whether the lease has expired or the deadline has passed."""
         return self.is_late() or self.has_lease_expired()
 
 
 class TaskRow(LeaseRow):
-    """The columns that decide what may happen to a task."""
+    """The columns that determine which state changes are allowed for a task."""
 
     queue: str
     max_attempts: int
@@ -93,29 +97,29 @@ class TaskRow(LeaseRow):
     key: str | None
 
     def ends_if_overdue(self) -> bool:
-        """Whether an overdue task gets no further attempt."""
+        """Return whether the task, if overdue, must end because its deadline has passed or it has no attempts left."""
         return self.is_late() or self.attempts >= self.max_attempts
 
     def is_late(self) -> bool:
         return self.state in states.TASK_OPEN and self.deadline <= self.now
 
     def is_last_attempt(self, claim: Claim) -> bool:
-        """Whether a claim belongs to the last attempt, which may have been resumed since."""
+        """Return whether `claim` belongs to the task's most recent attempt, even if that attempt was later resumed."""
         return self.owner == claim.owner and self.fence - self.resumes <= claim.fence <= self.fence
 
 
 class IdentifiedTaskRow(TaskRow):
-    """The same with the task id."""
+    """A `TaskRow` that also has the task id."""
 
     task_id: str
 
 
 class NamedTaskRow(IdentifiedTaskRow, MessageRow):
-    """The same with all ids of the message, by which an error names it."""
+    """A `TaskRow` that also has the task id, sender and message id, for use in error messages."""
 
 
 class StoredTaskRow(NamedTaskRow):
-    """A task with its message and its result. It is never locked by the query that reads it."""
+    """A complete task, including its message and its result. The query that reads this row never locks it."""
 
     payload: str
     hops: int
@@ -140,10 +144,10 @@ class StoredTaskRow(NamedTaskRow):
 
 
 class ReplyRow(LeaseRow):
-    """The columns that decide what may happen to a reply, or to the notice of a question."""
+    """The columns that determine which state changes are allowed for a reply or a question's notice."""
 
     failing_since: float | None
 
 
 class NamedReplyRow(ReplyRow, MessageRow):
-    """The same with the ids of the message."""
+    """A `ReplyRow` that also has the task id, sender and message id."""

@@ -1,4 +1,8 @@
-"""Schedules. A task is stored in the transaction that moves its schedule to the next time, under the row's lock."""
+"""Stores and fires schedules.
+
+Firing a schedule locks its row, stores the new task, and advances the schedule to its next run time, all in one
+transaction.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +33,17 @@ from recovery.storage.settings import Settings
 
 SKIPS_MAX: Final = 10
 NEVER: Final = float(2**37)
-"""The `next_at` of an interval, in the year 6325. Earlier releases could not fire it, and so never try."""
+"""A placeholder, in the year 6325, that is stored as the `next_at` of an interval schedule.
+
+Earlier releases cannot fire intervals, and this value keeps them from trying. The real time is in `interval_next_at`.
+"""
 SKIPPING_SECONDS_MIN: Final = 120
 KEPT_COLUMNS: Final = ("paused", "last_at", "last_task_id")
-"""For a function's schedule, these are also in `schedule_states`."""
+"""The columns that are also copied to `schedule_states` for schedules that task functions declare."""
 
 
 class ScheduleTimeRow(Row):
-    """When a schedule fires next, and why it could not."""
+    """A schedule's next run time, and the error from its last attempt to fire, if any."""
 
     name: str
     cron: str
@@ -45,7 +52,7 @@ class ScheduleTimeRow(Row):
 
 
 class ScheduleRow(ScheduleTimeRow):
-    """A whole schedule. `payload`, `options` and `skips` are JSON."""
+    """A schedule with all of its columns. `payload`, `options` and `skips` contain JSON."""
 
     zone: str
     missed: str
@@ -69,37 +76,44 @@ class ScheduleRepository(Repository):
     """Adds, changes and fires schedules."""
 
     def add(self, definition: dict[str, Any], *, replaces: bool) -> Schedule:
-        """Store a schedule. A replaced one keeps its pause, its history and, with the same times, its next one."""
+        """Store a schedule. With `replaces`, a different schedule with the same name is overwritten.
+
+        A replaced schedule keeps its pause and its history. It also keeps its next run time, unless the expression or
+        the time zone changed.
+        """
         table = self.tables.schedules
         name = definition["name"]
         next_at = stored_times(definition["cron"], definition["zone"]).next_after(self.now())
         next_time = time_columns(definition["cron"], next_at)
         insert = self.backend.insert_new(table, "name").values(**definition, **next_time, skipped=0, skips="[]")
         row = self.lock(name) or self.fetch_first(ScheduleRow, insert.returning(*_columns(table))) or self.lock(name)
-        if row is None:  # Another transaction has added it, and a third one has removed it.
+        if row is None:  # One transaction added the schedule concurrently, and another removed it again.
             return self.add(definition, replaces=replaces)
         if changed := {column for column, value in definition.items() if getattr(row, column) != value}:
             if not replaces:
                 raise PayloadCollision(name, "To change the schedule, use --replace (in Python, replace=True).")
             self.set(name, definition | {"error": None} | (next_time if changed & {"cron", "zone"} else {}))
         stored = self.lock(name)
-        assert stored is not None  # It is locked already.
+        assert stored is not None  # The row is already locked.
         return _schedule(stored, self._question(stored))
 
     def all(self) -> list[Schedule]:
-        """Return all schedules, by name."""
+        """Return all schedules, sorted by name."""
         table = self.tables.schedules
         rows = self.fetch(ScheduleRow, select_schedules(table).order_by(table.c.name))
         return [_schedule(row, self._question(row)) for row in rows]
 
     def held_up(self, skips_min: int) -> list[Schedule]:
-        """Return the schedules that have skipped at least so many times for their last task, which is still open."""
+        """Return the schedules that have skipped at least `skips_min` runs because their last task is still open.
+
+        The skipped runs must span at least `SKIPPING_SECONDS_MIN`.
+        """
         table = self.tables.schedules
-        may_be = (
+        candidates = (
             select_schedules(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
         )
         held_up = []
-        for row in self.fetch(ScheduleRow, may_be):
+        for row in self.fetch(ScheduleRow, candidates):
             since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]
             is_many = sum(skip.count for skip in since) >= skips_min
             has_lasted = is_many and since[-1].last_at - since[0].first_at >= SKIPPING_SECONDS_MIN
@@ -108,51 +122,59 @@ class ScheduleRepository(Repository):
         return held_up
 
     def ahead(self, now: float) -> list[ScheduleRow]:
-        """Return the schedules that would leave out times, because the clock was set back."""
+        """Return the schedules that would miss runs because the clock was set back after their next run was planned."""
         table = self.tables.schedules
         later = select_schedules(table).where(_next_at(table) > now, table.c.paused.is_(None)).order_by(table.c.name)
         return [row for row in self.fetch(ScheduleRow, later) if _is_ahead(row, now)]
 
     def pause(self, name: str, by: str | None, why: str | None) -> bool:
-        """Pause a schedule. Return False if there is none."""
+        """Pause a schedule. Return False if it does not exist."""
         text = "paused" + (f" by {by}" if by else "") + (f": {safe_text(why)}" if why else "")
         return self.set(name, {"paused": text})
 
     def unpause(self, name: str) -> bool:
-        """Let a schedule go on with its first time after now. Return False if there is none."""
+        """Resume a schedule from its first run time after now. Return False if it does not exist."""
         row = self.lock(name)
         now = self.now()
         if row is not None and (row.paused is not None or _is_ahead(row, now)):
             next_time = time_columns(row.cron, stored_times(row.cron, row.zone).next_after(now))
             self.set(name, {"paused": None, "error": None} | next_time | _history_until(row, now))
-        elif row is not None:  # An earlier release may have added it again, without its pause.
+        # An earlier release may have re-added the schedule without its pause. Clear the saved pause too.
+        elif row is not None:
             self.set(name, {"paused": None})
         return row is not None
 
     def remove(self, name: str) -> bool:
-        """Delete a schedule. Return False if there is none."""
+        """Delete a schedule. Return False if it does not exist."""
         existed = bool(self.execute(sa.delete(self.tables.schedules).where(self._is_named(name))).rowcount)
         states = self.tables.schedule_states
         self.execute(sa.delete(states).where(states.c.name == str(name)))
         return existed
 
     def now(self) -> float:
-        """Return the time by the database's clock."""
+        """Return the current time according to the database's clock."""
         return float(self.execute(sa.select(NOW)).scalar_one())
 
     def due(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the schedules whose time has come."""
+        """Return the unpaused schedules whose next run time has been reached."""
         return [row for row in self.upcoming(now) if row.next_at <= now]
 
     def upcoming(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the schedules whose time has come, and the intervals, whose time can come within the minute."""
+        """Return the unpaused schedules that are due, plus all unpaused interval schedules.
+
+        Intervals are always included because, unlike cron schedules, they can become due in the middle of a minute.
+        """
         table = self.tables.schedules
         rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
         is_upcoming = (table.c.next_at <= now) | (table.c.next_at == NEVER)
         return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 
     def fire(self, name: str) -> Ack | None:
-        """Send or skip the latest time that has come, and skip those before it. Another process may have done so."""
+        """Send or skip the task for a schedule's most recent due run, and record any earlier due runs as missed.
+
+        Return the acknowledgement, or None if no task was sent, for example because another process fired the schedule
+        first.
+        """
         row = self.lock(name)
         now = self.now()
         if row is None or row.paused is not None or row.next_at > now:
@@ -173,7 +195,7 @@ class ScheduleRepository(Repository):
         return ack
 
     def record_error(self, name: str, next_at: float, error: str) -> None:
-        """Store why a time could not be fired, unless another process has fired it since."""
+        """Store the error that kept the run at `next_at` from firing, unless another process has fired it since."""
         table = self.tables.schedules
         self.execute(sa.update(table).where(self._is_named(name), _next_at(table) == next_at).values(error=error))
 
@@ -181,7 +203,7 @@ class ScheduleRepository(Repository):
         message_id = GeneratedId(f"{row.name}@{time_text}")
         options = json.loads(row.options) | {"title": row.title, "keep": row.keep}
         message = Message(row.queue, decoded(row.payload), message_id=message_id, reply_to=row.reply_to, **options)
-        # It was checked when it was added. The limits of whichever worker fires it do not count.
+        # The message was validated when the schedule was added, so this worker's own limits do not apply.
         sender = Settings(
             principal=row.sender,
             json_bytes_max=len(row.payload.encode()),
@@ -198,7 +220,7 @@ class ScheduleRepository(Repository):
     def _is_open(self, task_id: str | None) -> bool:
         try:
             return task_id is not None and LookupRepository(self.unit).ended(task_id) is None
-        except NotFound:  # It was purged.
+        except NotFound:  # The task was purged.
             return False
 
     def lock(self, name: str) -> ScheduleRow | None:
@@ -208,7 +230,7 @@ class ScheduleRepository(Repository):
         )
 
     def set(self, name: str, values: dict[str, Any]) -> bool:
-        """Change columns of a schedule. Return False if there is none."""
+        """Update columns of a schedule. Return False if it does not exist."""
         if not self.execute(sa.update(self.tables.schedules).where(self._is_named(name)).values(values)).rowcount:
             return False
         kept: dict[str, Any] = {column: values[column] for column in KEPT_COLUMNS if column in values}
@@ -221,12 +243,12 @@ class ScheduleRepository(Repository):
 
 
 def time_columns(expression: str, next_at: float) -> dict[str, Any]:
-    """Return the columns that store the next time of a schedule with this expression."""
+    """Return the column values that store a schedule's next run time. They differ for cron and interval schedules."""
     return {"next_at": NEVER, "interval_next_at": next_at} if is_interval(expression) else {"next_at": next_at}
 
 
 def select_schedules(table: sa.Table) -> sa.Select[Any]:
-    """Select the columns of a `ScheduleRow`."""
+    """Build a query that selects the columns of `ScheduleRow`."""
     return sa.select(*_columns(table))
 
 
@@ -239,24 +261,27 @@ def _next_at(table: sa.Table) -> sa.Label[float]:
 
 
 def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
-    """Whether a schedule has a name that `cron=` makes."""
+    """Build the SQL condition that a schedule's name has the prefix used for schedules declared with `cron=`."""
     return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
 
 
 def skipped_until(row: ScheduleRow) -> float | None:
-    """Return the latest time that a schedule has skipped."""
+    """Return the time of the schedule's most recent skipped run, or None if no skip is recorded."""
     return next((skip.last_at for skip in reversed(_skips(row))), None)
 
 
 def _is_ahead(row: ScheduleRow, now: float) -> bool:
     try:
         return row.next_at > stored_times(row.cron, row.zone).next_after(now + LATE_SECONDS)
-    except InvalidEnvelope:  # A damaged schedule is reported when its time comes.
+    except InvalidEnvelope:  # A damaged schedule is reported when it becomes due.
         return False
 
 
 def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
-    """Return the history's columns without future times. A worker that starts would continue after those."""
+    """Return the column values that remove future times from a schedule's history.
+
+    Such times exist after the clock was set back. A starting worker would otherwise plan the next run after them.
+    """
     columns: dict[str, Any] = {"skips": json.dumps([astuple(skip) for skip in _skips(row) if skip.last_at <= now])}
     if row.last_at is not None and row.last_at > now:
         columns["last_at"] = now
@@ -264,7 +289,10 @@ def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
 
 
 def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Times) -> dict[str, Any]:
-    """Return the columns that record skipped times. Times in a row with the same reason share an entry."""
+    """Return the column values that add skipped runs to a schedule's history.
+
+    Consecutive runs that were skipped for the same reason are merged into one entry.
+    """
     skips = _skips(row)
     for skip in new:
         if skips and skips[-1].reason == skip.reason and cron.next_after(skips[-1].last_at) == skip.first_at:
@@ -278,12 +306,15 @@ def _with_skips(row: ScheduleRow, new: Sequence[Skip], cron: Times) -> dict[str,
 def _skips(row: ScheduleRow) -> list[Skip]:
     try:
         return [Skip(*entry) for entry in decoded(row.skips)]
-    except TypeError:  # A damaged history is no reason to stop.
+    except TypeError:  # A damaged history must not stop the schedule.
         return []
 
 
 def _schedule(row: ScheduleRow, question: str | None) -> Schedule:
-    """Return the record of a row. What cannot be read is left empty, so that the others can still be listed."""
+    """Convert a row into a public `Schedule`.
+
+    Fields that cannot be parsed are left empty, so that one damaged schedule does not break the whole listing.
+    """
     objects = {name: decoded(getattr(row, name)) for name in ("payload", "options")}
     values = row._asdict() | {name: value if isinstance(value, dict) else {} for name, value in objects.items()}
     del values["declared_at"], values["keep"]

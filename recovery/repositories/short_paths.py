@@ -1,7 +1,8 @@
-"""Short paths: on PostgreSQL, the usual send, claim, finish and exchange are one statement each.
+"""Short paths: PostgreSQL optimizations that run a typical send, claim, finish or exchange as a single statement.
 
-A short path may leave any task to the repository that has the whole rule, in the same transaction. So a condition here
-may be stricter than that rule, and never weaker. Only the statement of `send` can wait for a row.
+A short path may decline any task. The general repository code then handles that task in the same transaction. The
+conditions here may therefore be stricter than the general rules, but must never be weaker. Only the `send` statement
+can wait for a row lock.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
 
 
 class End(NamedTuple):
-    """A claim that `may_end`, and its result as canonical JSON. `number` is that of its row, if it is known."""
+    """A task to finish on the short path: its claim, and its result as canonical JSON.
+
+    The claim must satisfy `may_end`. `number` is the task's row number, if known.
+    """
 
     claim: Claim
     result: str
@@ -42,21 +46,27 @@ class End(NamedTuple):
 
 
 class SentRow(NumberedRow):
-    """A message that was just stored, at the time `now`."""
+    """The result of the `send` statement: the new message's number, the time, and whether its task was created."""
 
     now: float
     has_task: bool
 
 
 class ClaimedRow(SearchRow):
-    """A row of the search. `lease_until` is set if the tasks were claimed, and `written` counts the changed rows."""
+    """A result row of the claim statement.
+
+    `lease_until` is set if the matching tasks were claimed. `written` is the number of rows that the statement wrote.
+    """
 
     lease_until: float | None
     written: int
 
 
 def may_end(claim: Claim) -> bool:
-    """Whether to give a claim to a short path. The statement does not rely on the claim's key and message id."""
+    """Return whether it is worth trying to finish this claim on the short path.
+
+    The claim's key and message id are used only as hints. The statement checks the stored task itself.
+    """
     if claim.key is not None or type(claim.message_id) is not str or claim.message_id.startswith(CALL_PREFIX):
         return False
     is_fence = type(claim.fence) is int and 0 <= claim.fence <= FENCE_MAX
@@ -64,18 +74,20 @@ def may_end(claim: Claim) -> bool:
 
 
 def are_different(claims: Iterable[Claim]) -> bool:
-    """Whether each claim is on a different task. If two share a task, their order matters."""
+    """Return whether all claims are for different tasks. Updates to the same task must be applied in order."""
     task_ids = [str(claim.task_id) for claim in claims]
     return len(set(task_ids)) == len(task_ids)
 
 
 class ShortPaths(Repository):
-    """Runs the statements. `finish` and `claim` are only for a unit that `has_short_paths`."""
+    """Executes the short-path statements. `finish` and `claim` require a unit whose `has_short_paths` is true."""
 
     def may_send(self, message: NewMessage) -> bool:
-        """Whether to use `send`: only the message's times may be able to keep its task from being pending.
+        """Return whether a message can be stored with the short-path `send`.
 
-        In a caller's transaction, the planner is not set up for a lookup. A message with a random id needs none.
+        This applies to an ordinary message, whose task starts as pending unless it has missed its deadline. In a
+        caller's transaction, the message must also have a random id. Any other id needs a lookup, for which the query
+        planner is not configured there.
         """
         if not (self.unit.has_short_paths or (message.has_random_id and allows_short_paths(self.backend))):
             return False
@@ -84,7 +96,11 @@ class ShortPaths(Repository):
         return is_alone and is_work and message.hops < self.settings.max_hops
 
     def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
-        """Store a message with these columns, and its task unless that is late. Return None for a duplicate."""
+        """Store a message and its task in one statement. Return None if the message is a duplicate.
+
+        `inbox` and `task` contain the column values. If `has_task` is false in the result, for example because the
+        deadline has passed, the caller must create the task.
+        """
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
         times = {"delay": delay, "run_at": message.run_at, "expires_in": message.expires_in, "until": message.deadline}
@@ -99,19 +115,23 @@ class ShortPaths(Repository):
         return row
 
     def finish_for_caller(self, end: End) -> bool:
-        """End a task that `may_end` in a caller's transaction. Return False, and change nothing, if it is unusual."""
+        """Try to finish a task on the short path inside a caller's transaction. The claim must satisfy `may_end`.
+
+        Return False, without changing anything, if the task needs the general code path.
+        """
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
 
     def finish(self, ends: Sequence[End], former_settings: Mapping[str, str] | None = None) -> Collection[str]:
-        """End the usual ones of different tasks as done, and return their ids. Locked ones are left.
+        """Mark the tasks that qualify for the short path as done, and return their ids.
 
-        The same statement restores `former_settings`. The server has planned it by then.
+        Each item of `ends` must be for a different task. Locked tasks are skipped. The statement also restores the
+        planner settings in `former_settings`, which is safe because the server has already planned it by then.
         """
         by_number = all(end.number is not None for end in ends)
         settings = former_settings or {}
         statement = _finish(self.tables, tuple(settings), by_number=by_number)
-        values = {"now": self.host_time(), "ends": _as_lines(ends), **settings}
+        values = {"now": self.host_time(), "ends": _serialize_ends(ends), **settings}
         ((text, written, *_),) = self.backend.execute(self.connection, statement, values).rows
         if not text:
             return ()
@@ -121,12 +141,13 @@ class ShortPaths(Repository):
         return {ends[place - 1].claim.task_id for place in places}
 
     def claim(self, owner: str, search: Search, ends: Sequence[End] = ()) -> SearchResult | None:
-        """Run the first statement of a search, and claim its tasks if no budget or further statement is involved.
+        """Run the first query of a search, and claim the matching tasks in the same statement if possible.
 
-        The same statement first finishes `ends`. If it cannot finish all of them, it changes nothing and returns None.
+        The tasks are not claimed if one of them has a budget, or if the search needs another query. The statement also
+        finishes the tasks in `ends`. If it cannot finish all of them, it changes nothing and this method returns None.
         """
         statement = claim_statement(self.tables, search.form(), has_ends=bool(ends))
-        values = search.parameters() | ({"ends": _as_lines(ends), "count": len(ends)} if ends else {})
+        values = search.parameters() | ({"ends": _serialize_ends(ends), "count": len(ends)} if ends else {})
         if not (rows := self.fetch(ClaimedRow, statement, **values, by=owner, seconds=self.settings.lease_seconds)):
             return None
         result = SearchResult.of(rows, rows[0].lease_until)
@@ -136,10 +157,16 @@ class ShortPaths(Repository):
         return result
 
 
-def _as_lines(ends: Sequence[End]) -> str:
-    """Return the parameter `:ends`. JSON would cost a worker of 500 slots a tenth of its time."""
-    text = "\n".join([f"{number}\t{it.task_id}\t{it.owner}\t{it.fence}\t{result}" for it, result, number in ends])
-    if text.count("\n") + text.count("\t") != 5 * len(ends) - 1:  # Neither text keys nor canonical JSON have these.
+def _serialize_ends(ends: Sequence[End]) -> str:
+    """Serialize `ends` as tab-separated lines for the parameter `:ends`.
+
+    Using JSON instead would take a tenth of the time of a worker with 500 slots.
+    """
+    text = "\n".join(
+        [f"{number}\t{claim.task_id}\t{claim.owner}\t{claim.fence}\t{result}" for claim, result, number in ends]
+    )
+    # Valid ids, owners and canonical JSON never contain tabs or newlines.
+    if text.count("\n") + text.count("\t") != 5 * len(ends) - 1:
         raise NeedsLongPath
     return text
 
@@ -149,7 +176,7 @@ def _text(word: str) -> sa.ColumnElement[str]:
 
 
 def _value(column: sa.ColumnElement[Any]) -> sa.ScalarSelect[Any]:
-    """Select from a part of the statement that has at most one row."""
+    """Build a scalar subquery for a column of a CTE that has at most one row."""
     return sa.select(column).correlate(None).scalar_subquery()
 
 
@@ -161,10 +188,13 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 def _send(
     tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str], *, may_be_purged: bool, has_keep: bool
 ) -> sa.Executable:
-    """The times are those of `NewMessage.times`. The clock is read after the wait for another sender.
+    """Build the statement that inserts a message and its task.
 
-    If a purge has just deleted this message, the statement's snapshot still has it, and also the old first fence. The
-    task is then left to a new statement.
+    It computes the same times as `NewMessage.times`. The clock is read after any wait for a concurrent sender of the
+    same message.
+
+    If a purge has just deleted a message with the same id, the statement's snapshot still contains that message and an
+    outdated initial fence. In that case, the task is not inserted, and a later statement must create it.
     """
 
     def parameters(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
@@ -196,7 +226,7 @@ def _send(
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
-    """Lock those tasks of `:ends` whose claim is valid (clause 4.1), and that have neither a key nor a caller."""
+    """Build a CTE that locks the tasks in `:ends` that have a valid claim (clause 4.1), no key and no caller."""
     inbox = tables.inbox
     task = tables.tasks.alias("e")
     split = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
@@ -206,12 +236,12 @@ def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool
     )
     if by_number:  # After a restore, another task may have that number.
         stored_id = sa.select(inbox.c.task_id).where(inbox.c.number == task.c.number).correlate(task).scalar_subquery()
-        is_its: Any = (task.c.number == sa.cast(number, sa.BigInteger)) & (stored_id == task_id)
+        is_same_task: Any = (task.c.number == sa.cast(number, sa.BigInteger)) & (stored_id == task_id)
     else:
         stored = sa.select(inbox.c.number).where(inbox.c.task_id == task_id).correlate(lines).scalar_subquery()
-        is_its = task.c.number == stored
+        is_same_task = task.c.number == stored
     valid = sa.select(task.c.number, task.c.reply_to).where(
-        is_its,
+        is_same_task,
         task.c.owner == owner,
         task.c.fence == sa.cast(fence, sa.BigInteger),
         task.c.lease_until > now,  # Only a running task has a lease.
@@ -225,14 +255,20 @@ def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool
 
 
 def _clock() -> sa.ScalarSelect[float]:
-    """Read the time once. Pass the result to all parts of a statement, which cannot have two CTEs of one name."""
+    """Build a subquery that reads the current time once.
+
+    Call this only once per statement and reuse the result, because a statement cannot have two CTEs with the same name.
+    """
     return _value(sa.select(NOW.label("now")).cte("clock").prefix_with("MATERIALIZED").c.now)
 
 
 def _end(
     tables: Tables, ends: sa.CTE, now: sa.ColumnElement[float], *conditions: sa.ColumnElement[bool]
 ) -> sa.ColumnElement[int]:
-    """End locked tasks as done, and store their replies. Count the rows that were written."""
+    """Build the CTEs that mark locked tasks as done and insert their replies.
+
+    Return an expression for the number of rows written.
+    """
     tasks = tables.tasks
     update = sa.update(tasks).where(is_any(tasks.c.number, _value(ends.c.number)), *conditions)
     update = update.values(state=_text(states.DONE), lease_until=sa.null(), ended_at=now)
@@ -247,7 +283,7 @@ def _end(
 def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) -> sa.Executable:
     now = _clock()
     ends = _valid_ends(tables, now, by_number=by_number)
-    # For an array, asyncpg would look up its type, and leave `jit` off in the caller's session.
+    # Return a string. For an array, asyncpg would look up the type and leave `jit` off in the caller's session.
     places = sa.func.string_agg(sa.cast(ends.c.place, sa.Text), _text(" "))
     settings = [sa.func.set_config(_text(name), sa.bindparam(name, type_=sa.Text), sa.true()) for name in setting_names]
     return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written"), *settings))
@@ -255,9 +291,10 @@ def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) ->
 
 @cache
 def claim_statement(tables: Tables, form: Form, *, has_ends: bool) -> sa.Executable:
-    """Search, and claim the matches. With `has_ends`, first end all `:count` tasks of `:ends`, or do nothing.
+    """Build the statement that searches for claimable tasks and claims them.
 
-    The search always has a row, so an answer without one says that nothing was done.
+    With `has_ends`, it also finishes the `:count` tasks in `:ends`, and does nothing at all unless it can finish every
+    one. The search always returns at least one row, so an empty result means that nothing was changed.
     """
     tasks = tables.tasks
     search: Any = claimable_tasks(tables, "postgresql", form)

@@ -1,4 +1,4 @@
-"""What the repositories of one transaction share."""
+"""`Unit`, the state that all repositories share within one transaction."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from recovery.storage.settings import Settings
 
 
 class Unit:
-    """One try of a transaction. Make a new one whenever the work is repeated.
+    """A unit of work: the connection, settings and shared state for one attempt at a transaction.
 
-    Repositories keep no state of the transaction themselves, so each can make the others that it needs.
+    Create a new unit whenever the transaction is retried. Repositories keep no transaction state themselves, so a
+    repository can freely create other repositories on the same unit.
     """
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
@@ -26,16 +27,19 @@ class Unit:
         if begin is not None and begin.write:
             self.backend.keep_plans_on_indexes(connection, settings.tables.metadata)
         self.callers_to_wake: set[int] = set()
-        """The numbers of tasks whose calls have ended, and whose wake-up was deferred to keep the order of locks."""
+        """The numbers of the workflow tasks whose calls ended. Waking them is deferred to preserve the lock order."""
         self.new_holders: set[int] = set()
-        """The numbers of tasks that have got their key. A row that was read earlier still shows them as blocked."""
+        """The numbers of tasks that acquired their key in this transaction. Rows read earlier show them as blocked."""
 
     def preferring_indexes(self) -> AbstractContextManager[None]:
-        """Set up the planner for a lookup, in work that may have begun without `by_index`."""
+        """Return a context manager that makes the query planner prefer indexes.
+
+        Use it around a lookup in a transaction that may have been started without `by_index`.
+        """
         begin = self.connection.get_execution_options().get(BEGIN_OPTION)
         return self.backend.own_settings(self.connection, Caller(), by_index=begin is None or not begin.by_index)
 
     def announce(self, topic: str) -> None:
-        """Wake those who watch a topic, when this transaction has committed."""
+        """Notify the watchers of a topic once this transaction commits."""
         if self.settings.clock is None:
             topics.add_changed(self.connection, topic)
