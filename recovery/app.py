@@ -1,4 +1,4 @@
-"""An application: its handlers and task functions, and what runs at a worker's start, stop, attempts and failures."""
+"""The `App` class, which registers an application's task functions, handlers and worker hooks."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[
 A = TypeVar("A", bound=Around)
 F = TypeVar("F", bound=Callable[..., Any])
 SLOTS_MAX: Final = 10_000
-"""Of one process, over all its queues."""
+"""The maximum number of slots in one worker process, summed over all its queues."""
 _QUEUE_OPTIONS: Final = ("slots", "pause_after", "approval", "approval_valid_seconds")
-_OWN_OPTIONS: Final = ("name", "aliases", "cron", "every")
-"""These belong to one function, and so cannot have a default."""
+_PER_FUNCTION_OPTIONS: Final = ("name", "aliases", "cron", "every")
+"""The options that identify or schedule a single function, and so cannot be set in `App(defaults=...)`."""
 _OPTION_REMEDIES: Final = {
     "bind": "With claim=True, the first parameter gets the Claim, which has the task's id and attempt.",
     "max_retries": MAX_RETRIES_REMEDY,
@@ -55,12 +55,15 @@ _OPTION_REMEDIES: Final = {
     "time_limit": "Use timeout_seconds=.",
     "soft_time_limit": "Use timeout_seconds=.",
 }
-"""For the options that a task has in Celery."""
+"""Hints for users who pass a Celery option to `@app.task`, by option name."""
 
 
 @dataclass(frozen=True, eq=False)
 class Route:
-    """A handler or a task function with its queues and limits. A limit that is None comes from the worker."""
+    """A registered handler or task function, with its queues and options.
+
+    If an option such as `slots` or `backoff` is None, the worker's own setting applies.
+    """
 
     queues: tuple[str, ...]
     handler: handlers.Handler
@@ -77,7 +80,7 @@ class Route:
     approval: str | None = None
     approval_valid_seconds: Duration | None = None
     session: SessionFactory | bool = False
-    """True stands for the factory of the App."""
+    """The factory for the function's session. True means the App's factory, and False means no session."""
     missed: str = ONCE
     overlap: bool = False
 
@@ -94,7 +97,7 @@ class Route:
 
 @dataclass(eq=False)
 class FunctionRoutes:
-    """The task functions of one queue, by their names and aliases, and the limits that they share."""
+    """The routes of one queue's task functions, indexed by name and alias, and the options that they share."""
 
     queues: tuple[str, ...]
     slots: int | None = None
@@ -105,7 +108,7 @@ class FunctionRoutes:
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options of `App.task`, but for those that change the function's parameters."""
+    """The keyword options of `App.task`, except `claim`, `steps` and `session`, which change the signature."""
 
     queue: str
     name: str
@@ -129,7 +132,7 @@ class TaskOptions(TypedDict, total=False):
 
 
 class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
-    """The task functions of an App, by their names. Their aliases can be looked up too."""
+    """A read-only mapping from names to an App's task functions. Aliases also work as keys, but are not listed."""
 
     def __init__(self, routes: Mapping[str, Route | FunctionRoutes]) -> None:
         self._routes = routes
@@ -156,7 +159,10 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
 
 
 def _with_defaults(choose: Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]) -> Callable[[F], F]:
-    """Let a method of App get the defaults that `choose(defaults, own_options)` returns. Its own options win."""
+    """Return a decorator that fills in the omitted options of an App method from `App(defaults=...)`.
+
+    `choose(defaults, own_options)` returns the defaults that apply. Options that the caller passed take precedence.
+    """
 
     def decorate(method: F) -> F:
         @wraps(method)
@@ -173,7 +179,10 @@ def _handler_defaults(defaults: Mapping[str, Any], _own: Mapping[str, Any]) -> d
 
 
 def _task_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out the options of queues, and those that do not go with the function's own."""
+    """Return the App's defaults that apply to a task function, given the options passed to its decorator.
+
+    Queue options are omitted, and so are defaults that would conflict, such as `zone` for a function without `cron`.
+    """
     left_out = [*_QUEUE_OPTIONS]
     if own.get("cron") is None:
         left_out += ["zone"] if own.get("every") is not None else ["zone", "missed", "overlap"]
@@ -188,11 +197,11 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, P, R]: ...
 
 
-class _DecoratorGivingOne(Protocol):
+class _DecoratorSupplyingOneArgument(Protocol):
     def __call__(self, function: Callable[Concatenate[S, P], R], /) -> TaskFunction[Concatenate[S, P], P, R]: ...
 
 
-class _DecoratorGivingBoth(Protocol):
+class _DecoratorSupplyingTwoArguments(Protocol):
     def __call__(self, function: Callable[Concatenate[S, T, P], R], /) -> TaskFunction[Concatenate[S, T, P], P, R]: ...
 
 
@@ -225,7 +234,8 @@ class App:
         check_arguments: CheckArguments = "raise",
         **settings: Unpack[SettingsArguments],
     ) -> None:
-        carry = checked_variables(settings.pop("carry", ()))  # The other settings must be fit for other processes.
+        # Context variables cannot be passed to other processes, so keep them out of the settings.
+        carry = checked_variables(settings.pop("carry", ()))
         self.session = None if session is None else checked_session_factory(session)
         self.database = AppDatabase(url, dict(settings), lambda: self.session)
         self.database.carry = carry
@@ -274,11 +284,11 @@ class App:
         if not is_text_key(queue):
             raise Misconfigured('A handler needs a queue name of 1 to 128 bytes: @app.handler("mail")')
         queue = str(queue)
-        waits = _as_backoff(backoff)
+        retry_backoff = _as_backoff(backoff)
 
         def register(function: F) -> F:
-            self._check_is_free(queue)
-            route = Route((queue,), function, slots, timeout_seconds, waits, pause_after, validates=True)
+            self._check_queue_unregistered(queue)
+            route = Route((queue,), function, slots, timeout_seconds, retry_backoff, pause_after, validates=True)
             self.routes[queue] = replace(route, approval=approval, approval_valid_seconds=approval_valid_seconds)
             return function
 
@@ -291,19 +301,19 @@ class App:
     @overload
     def task(
         self, /, *, claim: Literal[True], steps: Literal[True], **options: Unpack[TaskOptions]
-    ) -> _DecoratorGivingBoth: ...
+    ) -> _DecoratorSupplyingTwoArguments: ...
     @overload
-    def task(self, /, *, claim: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorGivingOne: ...
+    def task(self, /, *, claim: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorSupplyingOneArgument: ...
     @overload
-    def task(self, /, *, steps: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorGivingOne: ...
+    def task(self, /, *, steps: Literal[True], **options: Unpack[TaskOptions]) -> _DecoratorSupplyingOneArgument: ...
     @overload
     def task(
         self, /, *, claim: Literal[True], session: Literal[True] | SessionFactory, **options: Unpack[TaskOptions]
-    ) -> _DecoratorGivingBoth: ...
+    ) -> _DecoratorSupplyingTwoArguments: ...
     @overload
     def task(
         self, /, *, session: Literal[True] | SessionFactory, **options: Unpack[TaskOptions]
-    ) -> _DecoratorGivingOne: ...
+    ) -> _DecoratorSupplyingOneArgument: ...
     @_with_defaults(_task_defaults)
     def task(
         self,
@@ -382,7 +392,7 @@ class App:
         options |= {"approval": approval, "approval_valid_seconds": approval_valid_seconds}
 
         def register(function: Callable[..., Any]) -> TaskFunction[..., ..., Any]:
-            shared = self._functions_of(queue)
+            shared = self._function_routes(queue)
             task: TaskFunction[..., ..., Any] = TaskFunction(
                 function,
                 shared.queues[0],
@@ -422,23 +432,23 @@ class App:
         """
         check_guard(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
-        shared = self._functions_of(name)
+        shared = self._function_routes(name)
         shared.slots = self.defaults.get("slots") if slots is None else slots
         shared.pause_after = self.defaults.get("pause_after") if pause_after is None else pause_after
         shared.approval = approval or shared.approval
         shared.approval_valid_seconds = approval_valid_seconds or shared.approval_valid_seconds
 
-    def _functions_of(self, queue: str) -> FunctionRoutes:
+    def _function_routes(self, queue: str) -> FunctionRoutes:
         if not is_text_key(queue):
             raise Misconfigured("The name of a queue must be a string of 1 to 128 bytes, without control characters.")
         queue = str(queue)
         if not isinstance(shared := self.routes.get(queue), FunctionRoutes):
-            self._check_is_free(queue)
+            self._check_queue_unregistered(queue)
             options: dict[str, Any] = {name: self.defaults.get(name) for name in _QUEUE_OPTIONS}
             shared = self.routes[queue] = FunctionRoutes((queue,), **options)
         return shared
 
-    def _check_is_free(self, queue: str) -> None:
+    def _check_queue_unregistered(self, queue: str) -> None:
         if queue in self.routes:
             what = "a handler" if isinstance(self.routes[queue], Route) else "task functions"
             raise Misconfigured(
@@ -489,13 +499,13 @@ class App:
         return function
 
     def has_failure_hooks(self) -> bool:
-        """For the worker: whether the App or any of its functions has an `on_failure` hook."""
+        """Return whether the worker has to call any `on_failure` hook of the App or its task functions."""
         queues = (shared for shared in self.routes.values() if isinstance(shared, FunctionRoutes))
         functions = (route.function for shared in queues for route in shared.routes.values() if route.function)
         return self.calls_failure_hooks and any([self.failure_hooks, *(task.failure_hooks for task in functions)])
 
     def failure_hooks_for(self, claim: Claim) -> list[Callable[..., Any]]:
-        """For the worker: return the hooks of a task's function, and then those of the App."""
+        """Return the `on_failure` hooks that the worker calls for a task: first its function's, then the App's."""
         shared = self.routes.get(claim.queue)
         route = shared.routes.get(claim.function or "") if isinstance(shared, FunctionRoutes) else None
         own_hooks = route.function.failure_hooks if route and route.function else []
@@ -514,7 +524,7 @@ class App:
 
 
 def checked_session_factory(factory: object) -> SessionFactory:
-    """Return what makes sessions. Raises Misconfigured."""
+    """Validate and return a session factory. Raises Misconfigured if it is not callable, or is a generator."""
     if not callable(factory) or inspect.isgeneratorfunction(factory) or inspect.isasyncgenfunction(factory):
         raise Misconfigured(
             "session must return a new session when it is called. Pass your sessionmaker, async_sessionmaker or "
@@ -524,7 +534,7 @@ def checked_session_factory(factory: object) -> SessionFactory:
 
 
 def schedule_name(queue: str, function_name: str) -> str:
-    """Return the name of the schedule that `cron=` makes."""
+    """Return the name of the schedule that is created for a task function with `cron=` or `every=`."""
     return f"{FUNCTION_PREFIX}{queue}:{function_name}"
 
 
@@ -532,7 +542,7 @@ def _checked_defaults(defaults: Mapping[str, Any] | None) -> dict[str, Any]:
     if not isinstance(defaults, Mapping | None):
         raise Misconfigured('defaults must be a dict of options, as in defaults=dict(keep="1h").')
     options = dict(defaults or {})
-    names = {*TaskOptions.__annotations__, "claim", "session", "steps", *_QUEUE_OPTIONS} - {*_OWN_OPTIONS}
+    names = {*TaskOptions.__annotations__, "claim", "session", "steps", *_QUEUE_OPTIONS} - {*_PER_FUNCTION_OPTIONS}
     for name in options.keys() - names:
         remedy = _OPTION_REMEDIES.get(name, f"Its options are {', '.join(sorted(names))}.")
         raise Misconfigured(f"defaults cannot have the option {name}. {remedy}")

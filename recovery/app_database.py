@@ -1,4 +1,4 @@
-"""Where the task functions of an App are sent (clause 4.31)."""
+"""Choose the queue and the transaction through which an App sends its messages (clause 4.31)."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ from recovery.task_session import WAY_OUT, TaskSession, is_in_greenlet, open_ses
 R = TypeVar("R")
 SessionFactory = Callable[[], Any]
 """A sessionmaker, async_sessionmaker or scoped_session, or any other function that returns a new session."""
-_OF_THE_TABLES: Final = ("table_prefix", "schema")
-_OF_THE_DATABASE: Final = (*_OF_THE_TABLES, "clock")
-"""The settings that a worker's queue or a test's queue keeps when an App sends through it."""
+_TABLE_SETTINGS: Final = ("table_prefix", "schema")
+_DATABASE_SETTINGS: Final = (*_TABLE_SETTINGS, "clock")
+"""The settings that an App does not override when it sends through a worker's or a test's queue."""
 NO_SENDER: Final = 'The message has no sender. Give the App a name: recovery.App(principal="shop")'
 WITHOUT_CONTEXT: Final = (
     "A thread has sent a message while {name!r} was running. If that function started the thread, the message is "
@@ -49,13 +49,13 @@ OUT_OF_REACH: Final = (
 )
 
 worker_queue: Final[ContextVar[tuple[Queue, AppDatabase] | None]] = ContextVar("recovery.worker_queue", default=None)
-"""In a handler: the queue of its worker, and the database of the App that the worker serves."""
+"""The worker's queue and the `AppDatabase` of the App that the worker runs. Set only while a handler runs."""
 _test_queues: Final[list[Queue]] = []
 
 
 @contextmanager
 def sending_to(queue: Queue) -> Iterator[None]:
-    """For tests: let every App in this process send to this queue."""
+    """Make every App in this process send to `queue` until the block ends. Used by the test helpers."""
     _test_queues.append(queue)
     try:
         yield
@@ -64,26 +64,39 @@ def sending_to(queue: Queue) -> Iterator[None]:
 
 
 class AppDatabase:
-    """Finds the queue of an App at each send, and opens it at the first. Any thread may use this."""
+    """Sends an App's messages to the right queue. Thread-safe.
 
-    _named_engine: sa.Engine | None = None
-    """Keeps the engine whose URL is also the App's, because the queue for that URL lasts as long as the App."""
+    The queue is chosen again for each send: it may be a worker's, a test's or the App's own. The App's own queue is
+    opened on first use.
+    """
+
+    _url_engine: sa.Engine | None = None
+    """The session factory's engine that matches the App's URL, if there is one.
+
+    This reference keeps the engine alive, because the queue for that URL is used for as long as the App exists.
+    """
     carry: Variables = ()
-    """The context variables whose text goes with each message."""
+    """The context variables whose values are sent, as strings, with each message."""
     served: Queue | None = None
-    """In a process of `recovery work`: the worker's queue, which has the App's settings unless flags have won."""
+    """The worker's queue, if this process runs the App with `recovery work`.
+
+    It has the App's settings, except where command-line flags override them.
+    """
 
     def __init__(
         self, url: str | sa.URL | None, settings: dict[str, Any], session: Callable[[], SessionFactory | None]
     ) -> None:
-        """Raises Misconfigured. `session` returns the App's present factory."""
+        """Validate the settings, without connecting. Raises Misconfigured.
+
+        `session` is a callback that returns the App's current session factory, which may be assigned later.
+        """
         for name in settings.keys() - Settings.__dataclass_fields__.keys():
             raise Misconfigured(f"App has no option {name}. It takes session, url, and the settings of Queue.open.")
         Settings(**settings)
         self.function_factories: dict[SessionFactory, None] = {}
-        """The session factories that task functions have in place of the App's."""
+        """The session factories that were passed to individual task functions with `@app.task(session=...)`."""
         self._other_factories: set[SessionFactory] = set()
-        """Those that are known to have an engine with another URL."""
+        """The session factories whose engines were already found not to match the App's URL."""
         self.url = None if url is None else read_url(url_or_default(url))
         self.settings = settings
         self._session = session
@@ -91,12 +104,12 @@ class AppDatabase:
         self._by_engine: weakref.WeakKeyDictionary[sa.Dialect, Queue] = weakref.WeakKeyDictionary()
         self._schemas: weakref.WeakKeyDictionary[Transactions, dict[sa.URL, set[str | None]]]
         self._schemas = weakref.WeakKeyDictionary()
-        """The results of `default_schemas`, by the App's queue and the worker's URL."""
+        """Caches the results of `default_schemas` for each of the App's queues and each worker URL."""
         self.reset()
         reset_after_fork(self)
 
     def reset(self) -> None:
-        """Make what a forked child cannot share with its parent."""
+        """Create a new lock and thread pool. Also called after a fork, because a child cannot use its parent's."""
         self._opening = threading.Lock()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
 
@@ -104,22 +117,26 @@ class AppDatabase:
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """A function that is pickled by value leaves its connections behind."""
+        """Pickle this object as None, so that a task function pickled by value does not include connections."""
         return type(None), ()
 
     def queue(self) -> Queue:
-        """Return the queue of `App.get_queue`."""
-        queue = self._queue_here()
+        """Return the queue for `App.get_queue`: a copy whose sends can join the running function's session."""
+        queue = self._current_queue()
         shared: Any = _copy_as(_shared_class(type(queue)), queue)
         shared.app_database = self
         return shared  # type: ignore[no-any-return]
 
     def carried_values(self) -> dict[str, str] | None:
-        """Return the present text of the App's `carry=` variables."""
+        """Return the current values of the App's `carry=` context variables as strings, or None if none is set."""
         return current_values(self.carry) if self.carry else None
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
-        """Send in the transaction of `bind`, of the running function, or a new one. Await it if `bind` is async."""
+        """Send a message and return its `Ack`, or a coroutine for the `Ack` if `bind` is async.
+
+        The message joins the transaction of `bind`, if given. Otherwise it joins the session of the running task
+        function. If there is no such session, or with `own_transaction`, it is committed in a new transaction.
+        """
         queue = self._sending_queue()
         if bind is not None:
             return _checked_on(queue, bind).send(message)
@@ -129,7 +146,7 @@ class AppDatabase:
         return self.send_through(queue, lambda methods: methods.send(message), must_join=served is self)
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack:
-        """Do what `send` does without a `bind`, and leave the event loop free meanwhile."""
+        """Send a message like `send` without a `bind`, but without blocking the event loop."""
         queue = self._sending_queue()
         session = None if own_transaction else self._session_to_join(queue)
         send = partial(queue.send, message)
@@ -142,53 +159,62 @@ class AppDatabase:
             async with session.task_turn():
                 if session.is_open():
                     return await greenlet_spawn(send)
-        return send() if _needs_this_thread(queue) else await call_in(self._threads, send)
+        return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
-        """Call a method that sends: in the running function's session if it can join that, and else on `queue`."""
+        """Run the callback `call`, which sends messages, in the running task function's session if possible.
+
+        If there is no session that it can join, the callback runs directly on `queue`.
+        """
         session = self._session_to_join(queue)
         return call(queue) if session is None else session.send(queue, call, must_join=must_join)
 
     def borrowed_queue(self) -> Queue | None:
-        """Return the queue of the worker or the test that this App sends through here, with the App's settings."""
+        """Return a copy of the current worker's or test's queue, with the App's settings applied.
+
+        Return None if the App should use its own queue instead.
+        """
         notice_fork()
         other = self._worker_queue() or (_test_queues[-1] if _test_queues else self.served)
         if other is None:
             return None
         queue = _plain_copy(other)
         if other is not self.served and not queue.runtime.is_service:
-            settings = {name: value for name, value in self.settings.items() if name not in _OF_THE_DATABASE}
+            settings = {name: value for name, value in self.settings.items() if name not in _DATABASE_SETTINGS}
             queue.settings = replace(queue.settings, **settings)
         return queue
 
-    def _queue_here(self) -> Queue:
+    def _current_queue(self) -> Queue:
         queue = self.borrowed_queue() or self._own_queue()
-        of_worker, _ = worker_queue.get() or (None, None)
-        if of_worker is not None and not queue.runtime.is_service and queue.settings.principal is None:
+        queue_of_worker, _ = worker_queue.get() or (None, None)
+        if queue_of_worker is not None and not queue.runtime.is_service and queue.settings.principal is None:
             queue = _plain_copy(queue)
-            queue.settings = replace(queue.settings, principal=of_worker.settings.principal)
+            queue.settings = replace(queue.settings, principal=queue_of_worker.settings.principal)
         return queue
 
     def _sending_queue(self) -> Queue:
-        queue = self._queue_here()
+        queue = self._current_queue()
         if not queue.runtime.is_service and queue.settings.principal is None:
             raise Misconfigured(NO_SENDER)
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """In a handler, return the worker's queue, unless this App is configured differently from the worker's App."""
+        """Return the worker's queue if a handler is running, and otherwise None.
+
+        Also return None if this App is configured with a different database or different tables than the worker's App.
+        """
         queue, served = worker_queue.get() or (None, self)
         if served is self:
             return queue
         source = self.url or self._session()
         has_own_database = source is not None and source != (served.url or served._session())
         has_own_tables = any(
-            self.settings.get(name) not in (None, served.settings.get(name)) for name in _OF_THE_TABLES
+            self.settings.get(name) not in (None, served.settings.get(name)) for name in _TABLE_SETTINGS
         )
         return None if has_own_database or has_own_tables else queue
 
     def _session_to_join(self, queue: Queue) -> TaskSession | None:
-        """Return the session of the running function, if a send through `queue` belongs in it."""
+        """Return the running task function's session if a send through `queue` should join it, and otherwise None."""
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
         if open_sessions and handlers.current.get() is None and _may_be_in_pool():
@@ -198,7 +224,7 @@ class AppDatabase:
         return None
 
     def _can_join(self, queue: Queue, session: TaskSession) -> bool:
-        """Whether the session's connection reaches the tables of `queue`."""
+        """Return whether the tables of `queue` are accessible through the session's connection."""
         if queue.runtime.is_service:
             return False
         transactions = database_runtime(queue).transactions
@@ -219,17 +245,24 @@ class AppDatabase:
         return True
 
     def _own_queue(self) -> Queue:
-        """Flask-SQLAlchemy has an engine for each Flask application, so each engine gets a queue that ends with it."""
+        """Return the App's own queue, opening it on first use.
+
+        Without a URL, each engine of the session factory gets its own queue, which is closed when the engine is garbage
+        collected. This is needed because Flask-SQLAlchemy has one engine per Flask application.
+        """
         if self.url is not None or (factory := self._session()) is None:
             url = self.url or url_or_default(None)
-            # The sessions may get their engine later. A new queue then connects as that engine does.
-            named = self._named_engine = self._named_engine or self._engine_with(url)
-            return self._opened(self._by_url, (url, named), self, lambda: url, named)
+            # The session factory may be bound later. A new queue is then opened with that engine's connection settings.
+            url_engine = self._url_engine = self._url_engine or self._engine_matching(url)
+            return self._open_once(self._by_url, (url, url_engine), self, lambda: url, url_engine)
         engine = engine_of(factory)
-        return self._opened(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
+        return self._open_once(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
-    def _engine_with(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return an engine of the App or its functions, if `url` connects like it. Raises Misconfigured."""
+    def _engine_matching(self, url: str | sa.URL) -> sa.Engine | None:
+        """Return the engine that matches `url` among the session factories of the App and its task functions.
+
+        Return None if no engine matches. Raises Misconfigured if `url` lacks the TLS settings that an engine requires.
+        """
         others = {}
         for factory in (self._session(), *self.function_factories):
             engine = None
@@ -245,7 +278,7 @@ class AppDatabase:
             self._other_factories.add(factory)
         return None
 
-    def _opened(
+    def _open_once(
         self,
         queues: Any,
         key: object,
@@ -265,7 +298,10 @@ class AppDatabase:
 
 
 class _SharedQueue:
-    """What the queue of `App.get_queue` does differently. Each send decides anew where it goes, as `f.send` does."""
+    """A mixin for the queue that `App.get_queue` returns.
+
+    Each send chooses its queue and transaction when it is called, just as a task function's `send` does.
+    """
 
     app_database: AppDatabase
 
@@ -278,8 +314,11 @@ class _SharedQueue:
     def _send(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
 
-    def _follow_sends(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Join once a send has. Another connection would not see the new task, and might wait for its locks."""
+    def _join_if_sent(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a queue method, in the task function's session if a message was already sent in that session.
+
+        Another connection would not see the uncommitted task, and might block on the session's locks.
+        """
         session = task_session.get()
         if session is not None and session.has_sent and session.is_open() and not session.is_async:
             return self._send(method, *args, **kwargs)
@@ -297,19 +336,25 @@ class _SharedQueue:
     receive_all = partialmethod(_send, "receive_all")
     emit = partialmethod(_send, "emit")
     continue_task = partialmethod(_send, "continue_task")
-    cancel = partialmethod(_follow_sends, "cancel")
-    retry = partialmethod(_follow_sends, "retry")
-    answer = partialmethod(_follow_sends, "answer")
+    cancel = partialmethod(_join_if_sent, "cancel")
+    retry = partialmethod(_join_if_sent, "retry")
+    answer = partialmethod(_join_if_sent, "answer")
 
 
 @cache
 def _shared_class(base: type) -> type:
-    """The base is `Queue`, a user's subclass of it, or the class that calls a service."""
+    """Return a subclass of `base` with the `_SharedQueue` mixin.
+
+    `base` is `Queue`, a user's subclass of it, or the client class for a remote service.
+    """
     return type(base.__name__, (_SharedQueue, base), {})
 
 
 def _plain_copy(queue: object) -> Queue:
-    """A worker or a test may have been given the result of `get_queue`."""
+    """Return a shallow copy of a queue, without the `_SharedQueue` mixin.
+
+    The queue of a worker or a test has that mixin if it came from `App.get_queue`.
+    """
     return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
 
 
@@ -327,9 +372,10 @@ def _checked_on(queue: Queue, bind: Any) -> Any:
 
 
 def engine_of(factory: SessionFactory) -> sa.Engine:
-    """Return the engine of a factory's sessions, without connecting. Raises Misconfigured."""
+    """Return the engine that a session factory is bound to, without connecting. Raises Misconfigured."""
     try:
-        bind = getattr(factory, "session_factory", factory)().get_bind()  # The session of the scope stays untouched.
+        # For a scoped_session, use the underlying factory, so that the scope's current session is not affected.
+        bind = getattr(factory, "session_factory", factory)().get_bind()
     except (sa.exc.UnboundExecutionError, RuntimeError, AttributeError) as error:
         raise Misconfigured(
             "The App cannot find its database, because its sessions have no engine here. Bind the sessionmaker to an "
@@ -341,7 +387,7 @@ def engine_of(factory: SessionFactory) -> sa.Engine:
 
 
 def url_of_engine(engine: sa.Engine) -> sa.URL:
-    """Return the URL by which a queue reaches the database of an engine. Raises Misconfigured."""
+    """Return the URL for opening a queue on the same database as `engine`. Raises Misconfigured."""
     return backend_of(engine).url_of(engine)
 
 
@@ -349,7 +395,10 @@ def _may_be_in_pool() -> bool:
     return threading.current_thread() != threading.main_thread() or is_in_greenlet()
 
 
-def _needs_this_thread(queue: Queue) -> bool:
-    """The connection of a plain `redirect` may refuse other threads."""
+def _needs_calling_thread(queue: Queue) -> bool:
+    """Return whether a send must run in the calling thread instead of a thread pool.
+
+    This is the case when a test has used `redirect` with a synchronous connection, which may reject other threads.
+    """
     stand_in = None if queue.runtime.is_service else database_runtime(queue).transactions.stand_in
     return stand_in is not None and not stand_in.engine.dialect.is_async

@@ -1,7 +1,7 @@
-"""The errors that callers see. Each says what happened and what to do next.
+"""The exceptions that recovery raises. Each message explains what happened and what to do next.
 
-No error repeats what a database or a caller said: that could be a payload or a password. The driver's exception is the
-cause.
+Messages never quote the database's error text or the caller's values, which could contain a payload or a password. The
+driver's exception is available as `__cause__`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ class RecoveryError(Exception):
     """The base class of all errors that recovery raises."""
 
     default_text = "An error occurred in recovery."
-    """The text of an error that is raised without one. It is not the docstring, which `python -OO` strips."""
+    """The message used when the error is raised without one.
+
+    The class docstring cannot serve as the default, because `python -OO` strips it.
+    """
 
     retryable = False
     """True if the same call may succeed a little later."""
@@ -26,11 +29,11 @@ class RecoveryError(Exception):
 
     @classmethod
     def default_sentence(cls) -> str:
-        """Return the text of the class, which quotes neither the database nor the caller."""
+        """Return the default message of this error class. It contains no database output or caller data."""
         return cls.default_text
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Pickled without calling __init__, which takes other arguments than `args` in most classes.
+        # Unpickle without calling __init__, because in most subclasses its parameters do not match `args`.
         return _unpickled, (type(self), self.args), vars(self)
 
 
@@ -232,12 +235,18 @@ class Overloaded(RecoveryError):
 
 
 def settles_doubt(error: RecoveryError) -> bool:
-    """Whether an error describes what is stored. After a lost COMMIT, any other error leaves the outcome unknown."""
+    """Return whether an error reveals what is stored, when a call is repeated after a lost COMMIT.
+
+    Only `Fenced` and `PayloadCollision` do. After any other error, it is still unknown whether the COMMIT succeeded.
+    """
     return isinstance(error, Fenced | PayloadCollision)
 
 
 def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
-    """Return an exception, the members of its groups, and all that these attributes lead to, the nearest first."""
+    """Return an exception and all the exceptions linked to it, in breadth-first order.
+
+    This follows the members of exception groups, and the attributes named in `links`, such as `"__cause__"`.
+    """
     errors = [] if error is None else [error]
     seen = set(map(id, errors))
     for current in errors:
@@ -250,5 +259,5 @@ def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
 
 
 def failed_steps(errors: list[BaseException]) -> list[int]:
-    """Return the numbers of the steps whose failures are among these."""
+    """Return the step numbers of the `CallFailed` exceptions in `errors`."""
     return [error.step for error in errors if isinstance(error, CallFailed) and error.step is not None]

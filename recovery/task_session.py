@@ -1,4 +1,7 @@
-"""How a send joins the transaction of a running function with `session=True`, or why it cannot (clause 4.33)."""
+"""Let sends join the transaction of a running task function that has `session=True` (clause 4.33).
+
+A send that cannot safely join that transaction raises an error or logs a warning.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ HOLDS_LOCK: Final = (
 
 
 class Guard(Protocol):
-    """What the worker knows about the sessions of one attempt."""
+    """The interface through which a `TaskSession` gets the SQLAlchemy sessions of an attempt from the worker."""
 
     engine: Engine
 
@@ -80,24 +83,30 @@ class Guard(Protocol):
         """Return the session that the worker will commit."""
 
     def sessions(self) -> list[Session]:
-        """Return all sessions that the function has had."""
+        """Return all sessions that the task function has used in this attempt."""
 
     def blocks_other_writers(self) -> bool:
-        """Whether a commit by another connection would wait for the function, or make it fail, as on SQLite."""
+        """Return whether a commit on another connection would conflict with the task function's transaction.
+
+        On SQLite, such a commit would either block until the function ends, or make the function fail.
+        """
 
 
 class TaskSession:
-    """The session of one attempt. The function's threads or asyncio tasks, and the worker, take turns to use it."""
+    """Coordinates access to the SQLAlchemy session of one attempt, so that sends can join its transaction.
+
+    The worker and the function's threads or asyncio tasks share the session. Locks let only one use it at a time.
+    """
 
     def __init__(self, name: str | None, queue: Queue, guard: Guard, *, is_async: bool) -> None:
-        """`name` is the function's, and `queue` is the worker's."""
+        """Set up the locks for an attempt of the task function `name`. `queue` is the worker's queue."""
         self.name = name
         self.is_async = is_async
         self.tables = queue.settings.tables
         self.transactions = database_runtime(queue).transactions
         self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
         self.has_sent = False
-        """Whether a send without `on` has joined."""
+        """True once a send has joined this session implicitly, that is, without `on(session)`."""
         self._saw_other_commit = False
         self._guard = guard
         self._process_id = os.getpid()
@@ -109,9 +118,11 @@ class TaskSession:
 
     @contextmanager
     def joined_by_sends(self) -> Iterator[None]:
-        """Let sends join this session while the block runs. Unless it commits, the attempt has failed.
+        """Let sends join this session while the block runs.
 
-        Hooks run later in this context, and send by themselves. Threads and asyncio tasks keep their copy of it.
+        If the block ends without a commit, the attempt counts as failed. Hooks that run after the block send in their
+        own transactions. Threads and asyncio tasks that were started in the block still see this session afterwards,
+        because they have a copy of the context.
         """
         session_token = task_session.set(self)
         check_token = before_own_send.set(self._check_own_send)
@@ -128,7 +139,10 @@ class TaskSession:
 
     @asynccontextmanager
     async def task_turn(self) -> AsyncIterator[None]:
-        """Wait until no other asyncio task is using the session. This is reentrant, for the session's listeners."""
+        """Acquire the lock that lets only one asyncio task use the session at a time.
+
+        The lock is reentrant, so that the session's event listeners can send messages too.
+        """
         if self._lock_owner is asyncio.current_task():
             yield
             return
@@ -140,12 +154,15 @@ class TaskSession:
                 self._lock_owner = None
 
     def commit(self, session: Session) -> None:
-        """Commit the session. Its listeners can still join before the COMMIT, and send by themselves after it."""
+        """Commit the session, and mark the attempt as failed if the commit raises.
+
+        Messages that event listeners send before the COMMIT join the session. Later ones get their own transactions.
+        """
         self._committing = session.get_transaction()
         try:
             session.commit()
         except BaseException:
-            self._has_failed = True  # Now, because another thread may get the next turn.
+            self._has_failed = True  # Set this at once, because another thread may acquire the lock next.
             raise
 
     def username(self) -> str | None:
@@ -153,17 +170,19 @@ class TaskSession:
         return self._guard.engine.url.username
 
     def is_open(self) -> bool:
-        """Whether the transaction has neither been committed nor given up."""
+        """Return whether the transaction is still open: it was not committed, and the attempt has not failed."""
         return not self._has_failed and (self._committing is None or self._committing.is_active)
 
     def send(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool) -> R:
-        """Send in this session or, once that is committed, in a new transaction. Raises Misconfigured.
+        """Run the send callback in this session, or in a new transaction if the session was already committed.
 
-        In an async function, a send that is not awaited cannot join. Unless it `must_join`, it only gets a warning.
+        In an async function, only an awaited send can join the session. Any other send raises Misconfigured if
+        `must_join` is set. Otherwise it logs a warning and uses a new transaction. Misconfigured is also raised if the
+        session is unusable, for example after a rollback.
         """
         if _in_after_commit():
             return self._send_separately(queue, call)
-        self._check_usable()  # Before the lock, which may be held for ever in a forked child.
+        self._check_usable()  # Check before locking: in a forked child, the lock may never be released.
         with self._turn():
             self._check_usable()
             if self.is_open():
@@ -176,7 +195,11 @@ class TaskSession:
         return self._send_separately(queue, call)
 
     def _send_separately(self, queue: Queue, call: Callable[[Methods], R]) -> R:
-        """A listener must not block the event loop: another slot may need that to release SQLite's write lock."""
+        """Run the send callback in a new transaction, outside the task function's session.
+
+        In an async session's event listener, the send runs in a thread. Blocking the event loop could deadlock, because
+        another slot may need the loop to release SQLite's write lock.
+        """
         stand_in = self.transactions.stand_in
         if self.is_async and is_in_greenlet() and (stand_in is None or stand_in.engine.dialect.is_async):
             from sqlalchemy.util import await_only
@@ -185,12 +208,19 @@ class TaskSession:
         return call(queue)
 
     def notice_commit(self, transaction: SessionTransaction) -> None:
-        """Record that a session has committed. Its rows stay stored, and so must what its listeners send."""
+        """Record that a SQLAlchemy session committed during this attempt.
+
+        Its rows stay stored even if the attempt fails. Messages sent by its `after_commit` listeners must stay too, so
+        they get their own transactions.
+        """
         self._saw_other_commit |= self.is_open()
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Record that a session has rolled back its whole transaction."""
+        """Handle the rollback of a session's outermost transaction.
+
+        Log a warning if the rollback discarded sent messages while another session's commit remains stored.
+        """
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
 
@@ -199,12 +229,15 @@ class TaskSession:
             warn_once(PARTLY_COMMITTED.format(name=self.name))
 
     def on(self, queue: Queue, bind: Any) -> Any:
-        """Return `queue.on(bind)`. If `bind` is this session, raise Misconfigured where a plain send would."""
+        """Return `queue.on(bind)`, with extra checks if `bind` is the task function's own session.
+
+        In that case, raise Misconfigured if the session is unusable, and make async calls run one at a time.
+        """
         session = session_of(bind)
         if getattr(session, "sync_session", session) not in self._guard.sessions():
             return queue.on(bind)
         self._check_usable()
-        return _InTurn(queue.on(bind), self._checked_turn) if is_async(bind) else queue.on(bind)
+        return _LockedAsyncMethods(queue.on(bind), self._checked_turn) if is_async(bind) else queue.on(bind)
 
     @asynccontextmanager
     async def _checked_turn(self) -> AsyncIterator[None]:
@@ -221,7 +254,7 @@ class TaskSession:
     def _turn(self) -> Iterator[None]:
         with ExitStack() as stack:
             stack.enter_context(self.thread_turn)
-            if self.is_async and is_in_greenlet() and self.is_open():  # Perhaps in another session's listener.
+            if self.is_async and is_in_greenlet() and self.is_open():  # Such as in another session's listener.
                 from sqlalchemy.util import await_only
 
                 turn = self.task_turn()
@@ -230,7 +263,7 @@ class TaskSession:
             yield
 
     def _bind(self) -> Bind:
-        """Return what a send joins. Raises Misconfigured."""
+        """Return the session or connection to send on. Raises Misconfigured if the transaction is rolling back."""
         session = self._guard.session_for_send()
         transaction = session.get_transaction()
         savepoint = session.get_nested_transaction()
@@ -238,7 +271,7 @@ class TaskSession:
             self._refuse(IS_ROLLING_BACK)
         if transaction is None or savepoint is None:
             return session
-        # While listeners hear of the end of a savepoint, the session itself runs no statement.
+        # The session cannot run statements while the listeners for a savepoint's end are running.
         return session if savepoint.is_active else transaction.connection(None)
 
     def _check_usable(self) -> None:
@@ -252,7 +285,10 @@ class TaskSession:
                 self._refuse(FOREIGN_SAVEPOINT)
 
     def _refuse(self, reason: str) -> NoReturn:
-        """Log it as well: in a pool or a background task, nobody may read the exception."""
+        """Raise Misconfigured with `reason`, and also log it as a warning.
+
+        The warning is needed because an exception in a thread pool or a background task may go unnoticed.
+        """
         sentence = reason.format(name=self.name)
         warn_once(sentence)
         raise Misconfigured(sentence)
@@ -263,8 +299,8 @@ class TaskSession:
             self._refuse(HOLDS_LOCK)
 
 
-class _InTurn(AsyncMethods):
-    """The methods on a function's async session. Calls that are gathered run one after the other."""
+class _LockedAsyncMethods(AsyncMethods):
+    """Wraps the queue methods on a task function's async session, so that concurrent calls run one at a time."""
 
     def __init__(self, methods: Any, turn: Callable[[], AbstractAsyncContextManager[None]]) -> None:
         self._methods: AsyncMethods = methods
@@ -279,15 +315,18 @@ task_session: Final[ContextVar[TaskSession | None]] = ContextVar("recovery.task_
 _committed: Final[ContextVar[tuple[SessionTransaction, ...]]] = ContextVar("recovery.committed", default=())
 _own_savepoints: Final[ContextVar[tuple[SessionTransaction, ...]]] = ContextVar("recovery.savepoints", default=())
 open_sessions: Final[set[TaskSession]] = set()
-"""The sessions of all functions that are running in this process."""
+"""The sessions of all task functions that are currently running in this process."""
 
 
 def _in_after_commit() -> list[SessionTransaction]:
-    """Return the transactions whose `after_commit` listeners are running. A session keeps one until they return."""
+    """Return the transactions whose `after_commit` listeners are currently running.
+
+    They can be recognized because a session keeps its committed transaction until those listeners return.
+    """
     return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 
 
 def is_in_greenlet() -> bool:
-    """Whether this code runs in a greenlet, as inside `run_sync` or a pool of gevent."""
+    """Return whether the caller runs in a greenlet, such as inside SQLAlchemy's `run_sync` or a gevent pool."""
     greenlet = sys.modules.get("greenlet")
     return greenlet is not None and greenlet.getcurrent().parent is not None

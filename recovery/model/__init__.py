@@ -1,1 +1,1 @@
-"""Messages, states, validation and canonical JSON. Nothing here knows a database."""
+"""The domain model: messages, states, validation and canonical JSON. This package never accesses a database."""

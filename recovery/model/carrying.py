@@ -1,4 +1,4 @@
-"""Context variables whose text travels with each message, such as the id of a web request (clause 4.35)."""
+"""Pass context variables, such as a web request id, from the sender of a message to its worker (clause 4.35)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Variables = Sequence[ContextVar[Any]]
 
 
 def checked_variables(variables: Iterable[ContextVar[Any]]) -> Variables:
-    """Return the value of `carry=` as a tuple. Raises Misconfigured."""
+    """Validate the context variables in the `carry=` setting, and return them as a tuple. Raises Misconfigured."""
     listed = tuple(variables) if isinstance(variables, Iterable) else (None,)
     names = {variable.name for variable in listed if isinstance(variable, ContextVar) and is_text_key(variable.name)}
     if len(names) < len(listed) or len(listed) > VARIABLES_MAX:
@@ -30,20 +30,23 @@ def checked_variables(variables: Iterable[ContextVar[Any]]) -> Variables:
 
 
 def current_values(variables: Variables) -> dict[str, str] | None:
-    """Return the text of each variable that is set and not None, or None if there is no such variable."""
+    """Return the current values of context variables as strings, by name.
+
+    Variables that are unset or None are omitted. If that leaves no values, return None.
+    """
     values = {variable.name: variable.get(None) for variable in variables}
     return {name: str(value) for name, value in values.items() if value is not None} or None
 
 
 def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
-    """Set those of the variables for which a message has carried a value."""
+    """Set each context variable to the value that a message carried for it. Skip variables without a value."""
     for variable in variables:
         if values and variable.name in values:
             variable.set(values[variable.name])
 
 
 def decoded_values(text: str | None) -> dict[str, str] | None:
-    """Return the values that are stored with a message."""
+    """Parse the JSON text in which a message's context variable values are stored."""
     return None if text is None else dict(json.loads(text))
 
 
@@ -62,4 +65,4 @@ def _encoded_values(values: object, field: str) -> str | None:
 
 
 CARRIED: Final = Rule(_encoded_values, {"type": "object", "additionalProperties": {"type": "string"}})
-"""Its check returns the JSON text that is stored."""
+"""The validation rule for a message's `carried` option. Its `check` returns the values as JSON text for storage."""

@@ -1,4 +1,7 @@
-"""The times of a cron expression in a time zone. cronsim reads it, and treats summer time as Debian's cron does."""
+"""Parse cron expressions and compute their firing times in a time zone.
+
+The cronsim library does the parsing. It handles daylight saving time in the same way as Debian's cron.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +28,18 @@ FIELDS: Final = 5
 CHARACTERS_MAX: Final = 512
 FORMAT: Final = 'Write minute, hour, day of month, month and day of week, like "30 7 * * mon-fri".'
 COUNTED_MAX: Final = 10_000
-"""Counting a year of missed minutes would hold SQLite's write lock for seconds."""
+"""The maximum number of missed firing times to count.
+
+Counting a year's worth of missed minutes would hold SQLite's write lock for seconds.
+"""
 DAY_SECONDS: Final = 86_400
 
 
 class Field(NamedTuple):
-    """One of the five fields. Its values begin again with each `period`; `names` stand for them, in order."""
+    """Describes one of the five fields of a cron expression, such as the minute or the month.
+
+    `period` is the time after which its `values` repeat. `names` are aliases for the values, in order, such as `jan`.
+    """
 
     title: str
     unit: str
@@ -39,18 +48,18 @@ class Field(NamedTuple):
     names: tuple[str, ...] = ()
 
     def number(self, word: str) -> int | None:
-        """Return the value of a number or a name, if it has one. 7 is Sunday too."""
+        """Parse a number or a name such as `mon`, or return None if it is invalid here. Weekday 7 means Sunday."""
         if word.lower() in self.names:
             return self.values[self.names.index(word.lower())]
         value = int(word) if re.fullmatch("[0-9]+", word) else None
         return value if value in self.values or (self is WEEKDAY and value == 7) else None
 
     def word(self, value: int) -> str:
-        """Return a value as it is written."""
+        """Format a value for a cron expression: as a name such as `mon` if it has one, or else as a number."""
         return self.names[value - self.values[0]] if self.names else str(value)
 
     def rule(self) -> str:
-        """Return which values the field takes."""
+        """Return a sentence that lists the field's valid values, for an error message."""
         names = f" or {self.names[0]} to {self.names[-1]}" if self.names else ""
         return f"It takes {self.values[0]} to {self.values[-1]}{names}, or * for any."
 
@@ -72,7 +81,11 @@ DAYS_IN_EVERY_MONTH: Final = 28
 
 
 class Elapsed(NamedTuple):
-    """The latest time that has come, the one before it, and how many came before it (up to COUNTED_MAX)."""
+    """A summary of the firing times of a schedule that have already passed.
+
+    `latest` is the most recent time, and `previous` is the time before it, or the same time if there is only one.
+    `earlier` counts the times before `latest`. For a cron expression, that count stops at COUNTED_MAX.
+    """
 
     latest: float
     previous: float
@@ -80,9 +93,10 @@ class Elapsed(NamedTuple):
 
 
 class Cron:
-    """All times are seconds since the epoch, on a whole minute. Raises InvalidEnvelope.
+    """A parsed cron expression in a time zone. The constructor raises InvalidEnvelope if either is invalid.
 
-    `expression` is the form that is stored, which workers of every release can read.
+    Firing times are seconds since the epoch, and fall on whole minutes. `expression` is the normalized form to store,
+    which workers of every release can parse.
     """
 
     time_format = "%H:%M"
@@ -99,27 +113,34 @@ class Cron:
         if len(self._parts) != FIELDS:
             sentence = f"cron must have {FIELDS} fields, and no seconds, year or command. {FORMAT}"
             raise InvalidEnvelope(sentence, field="cron", limit=FIELDS)
-        self._parts = [",".join(_forwards(field, term) for term in part.split(",")) for field, part in self._by_field()]
+        self._parts = [
+            ",".join(_unwrap_range(field, term) for term in part.split(",")) for field, part in self._by_field()
+        ]
         self._fields = " ".join(self._parts)
         self.expression = written.lower() if written.lower() in SHORTHANDS else _checked_length(self._fields)
         try:
             CronSim(self._fields, datetime.now(self._zone))
-        except CronSimError as error:  # It names the field, and not the value.
+        except CronSimError as error:  # The error names the field, but does not quote the value.
             rule = next((f"{field.rule()} " for field in LAYOUT if str(error).endswith(f" {field.title}")), "")
             raise InvalidEnvelope(f"cron has a {str(error).lower()}. {rule}{FORMAT}", field="cron") from None
 
     def describe(self) -> str:
-        """Return the expression in English. A step that is not the interval is given as its values."""
+        """Describe the expression in English.
+
+        A step that gives uneven intervals, such as `*/45` for minutes, is described by listing its values.
+        """
         from cronsim import CronSim
 
         parts = [",".join(map(str, _uneven_values(field, part))) or part for field, part in self._by_field()]
-        if self._parts[2] != "*":  # It is described as "every Nth day of month", and its star decides about weekdays.
+        # Keep both day fields as written. cronsim describes a day step as "every Nth day of month", and a leading star
+        # changes how the two fields combine.
+        if self._parts[2] != "*":
             parts[2] = self._parts[2]
             parts[4] = self._parts[4]
         return CronSim(" ".join(parts), datetime.now(self._zone)).explain()
 
     def warnings(self) -> Iterator[str]:
-        """Yield a sentence for each way in which the expression does not do what it seems to say."""
+        """Yield a warning for each part of the expression that probably does not do what its author expects."""
         for field, part in self._by_field():
             if values := _uneven_values(field, part):
                 listed = [field.word(value) for value in values]
@@ -141,16 +162,17 @@ class Cron:
         return zip(LAYOUT, self._parts, strict=True)
 
     def next_after(self, moment: float) -> float:
-        """Return the first time after a moment."""
+        """Return the first firing time after `moment`. Raises InvalidEnvelope if there is none within 50 years."""
         for at in self._after(moment):
             return at
         raise InvalidEnvelope("cron matches no day in the next 50 years. Check its days and months.", field="cron")
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Sum up the times from `first`, which is one of them, until now."""
+        """Summarize the firing times from `first` until `now`. `first` must itself be a firing time."""
         times = self._between(first, now)
         earlier = len(times) - 1
-        if earlier == COUNTED_MAX:  # Only forwards are the times right within a repeated hour, so go back further.
+        if earlier == COUNTED_MAX:
+            # Reverse iteration is wrong during a repeated DST hour, so go back at least a day and iterate forwards.
             times = self._between(min(islice(self._from(now - DAY_SECONDS, reverse=True), 2)), now)
         return Elapsed(times[-1], times[-2] if earlier else first, earlier)
 
@@ -158,7 +180,7 @@ class Cron:
         return [first, *islice(takewhile(lambda at: at <= now, self._after(first)), COUNTED_MAX)]
 
     def _after(self, moment: float) -> Iterator[float]:
-        # In the second pass of a repeated hour, cronsim offers the times of the first pass.
+        # When DST repeats an hour, cronsim also yields times from its first occurrence, which may be in the past.
         return (at for at in self._from(moment) if at > moment)
 
     def _from(self, moment: float, *, reverse: bool = False) -> Iterator[float]:
@@ -174,8 +196,8 @@ def _checked_length(expression: str) -> str:
     return expression
 
 
-def _forwards(field: Field, term: str) -> str:
-    """Return a range that passes the end of its field, such as `fri-mon` or `22-2`, as the list of its values."""
+def _unwrap_range(field: Field, term: str) -> str:
+    """Rewrite a range that wraps around, such as `fri-mon` or `22-2`, as an equivalent list that does not wrap."""
     if not (match := TERM.fullmatch(term)) or not match["last"]:
         return term
     first = field.number(match["first"])
@@ -189,7 +211,10 @@ def _forwards(field: Field, term: str) -> str:
 
 
 def _uneven_values(field: Field, part: str) -> list[int]:
-    """Return the values of a field that is one step, if that step is not the interval between them. Else none."""
+    """Return the values that a step expression matches, if the step is misleading. Otherwise return an empty list.
+
+    For example, `*/45` for minutes matches 0 and 45, so it does not fire every 45 minutes.
+    """
     if not (match := TERM.fullmatch(part)) or not match["step"]:
         return []
     step = int(match["step"])
@@ -205,9 +230,9 @@ def _uneven_values(field: Field, part: str) -> list[int]:
 
 
 def checked_zone(name: str) -> ZoneInfo:
-    """Return the time zone of an IANA name. Raises InvalidEnvelope."""
+    """Return the time zone with an IANA name, such as `Europe/Berlin`. Raises InvalidEnvelope."""
     refusal = InvalidEnvelope("zone must be an IANA time zone, like Europe/Berlin or UTC.", field="zone")
-    if checked_text(name, "zone") == "localtime":  # Each machine would have other times.
+    if checked_text(name, "zone") == "localtime":  # The firing times would differ between machines.
         raise refusal
     try:
         return ZoneInfo(name)

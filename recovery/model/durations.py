@@ -1,4 +1,4 @@
-"""Durations as people write them. Rates have the same units."""
+"""Parse and format human-readable durations, such as `1h30m`. Rate limits use the same units."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ _UNITS: Final = {
     604_800: "w wk wks week weeks",
 }
 UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for name in names.split()}
-"""The units of durations and of rates, in lower case."""
+"""The length in seconds of each time unit, keyed by its lower-case spellings."""
 NUMBER: Final = r"[0-9]{1,20}(?:\.[0-9]{1,20})?"
 _SPAN_PART: Final = re.compile(rf"({NUMBER}) ?([A-Za-z]+) ?")
 AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. Add one, as in 1h30m."
 
 
 def parse_duration(text: str, unit: str = "seconds") -> float:
-    """Return a duration such as `1h30m` in this unit, which is also that of a plain number. Raises ValueError."""
+    """Parse a duration such as `1h30m`, and return its length in `unit`. Raises ValueError.
+
+    A plain number is taken to be in `unit` already.
+    """
     if (seconds := exact_span(text)) is not None:
         return float(seconds / UNIT_SECONDS[unit])
     with suppress(ValueError):
@@ -40,13 +43,16 @@ def is_ambiguous(text: str) -> bool:
 
 
 def parse_span(text: str) -> float | None:
-    """Return the seconds of a duration such as `30s`, `5 min` or `1h30m`, or None for any other text."""
+    """Parse a duration such as `30s`, `5 min` or `1h30m` into seconds. Return None if the text is not a duration."""
     seconds = exact_span(text)
     return None if seconds is None else float(seconds)
 
 
 def exact_span(text: str) -> Fraction | None:
-    """Do what `parse_span` does, without rounding. A lone `M` is refused, because it may mean months."""
+    """Parse a duration such as `1h30m` into an exact number of seconds. Return None if the text is not a duration.
+
+    The unit `M` is rejected, because it could mean either minutes or months.
+    """
     parts = _SPAN_PART.findall(text := text.strip())
     if (
         not parts
@@ -58,7 +64,7 @@ def exact_span(text: str) -> Fraction | None:
 
 
 def ago(seconds: float) -> str:
-    """Return a time span in its largest unit that fits, such as `5 min`."""
+    """Format a duration as a whole number of the largest unit that fits at least twice, such as `5 min` or `90 s`."""
     for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit}"
@@ -66,7 +72,7 @@ def ago(seconds: float) -> str:
 
 
 def span(seconds: float) -> str:
-    """Return a time span, also one of less than a second."""
+    """Format a duration like `ago`, but with more precision below ten seconds, such as `250 ms` or `1.5 s`."""
     if 0 < seconds < 10:
         return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
     return ago(seconds)

@@ -1,4 +1,4 @@
-"""How a field is declared once, with its rule and its help, for Python, the commands, the API and the page."""
+"""Validation rules for input fields, shared by the Python API, the commands, the HTTP API and the web page."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from recovery.model.validation import KEY_BYTES_MAX, checked_int, checked_second
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Which values a field takes. `check(value, name)` returns the value or raises; `schema` is its JSON Schema."""
+    """The validation rule for a field.
+
+    `check(value, name)` returns the validated value or raises an error. `schema` is the equivalent JSON Schema.
+    """
 
     check: Callable[[object, str], Any]
     schema: dict[str, Any]
@@ -44,28 +47,28 @@ TITLE: Final = Rule(_checked_title, TEXT_KEY.schema | {"maxLength": TITLE_CHARAC
 
 
 def as_title(text: str, characters_max: int = TITLE_CHARACTERS_MAX) -> str | None:
-    """Return the start of any text as a valid title, or None if it is blank."""
+    """Convert arbitrary text to a valid title by removing control characters and truncating. Return None if blank."""
     return shortened(_NOT_IN_TITLES.sub(" ", text), characters_max) or None
 
 
 def shortened(text: str, characters_max: int = 80) -> str:
-    """Return the start of a text as one line."""
+    """Collapse a text's whitespace to single spaces, and truncate it with an ellipsis to `characters_max`."""
     line = " ".join(text.split(maxsplit=characters_max))
     return line if len(line) <= characters_max else f"{line[: characters_max - 1]}…"
 
 
 def integer(low: int, high: int) -> Rule:
-    """Return the rule for a whole number from `low` to `high`."""
+    """Return a rule that accepts an integer from `low` to `high`."""
     return Rule(partial(checked_int, low=low, high=high), {"type": "integer", "minimum": low, "maximum": high})
 
 
 def seconds(low: float, high: float) -> Rule:
-    """Return the rule for a time span from `low` to `high` seconds."""
+    """Return a rule that accepts a duration from `low` to `high` seconds, as a number or a timedelta."""
     return Rule(partial(checked_seconds, low=low, high=high), {"type": "number", "minimum": low, "maximum": high})
 
 
 def span(low: float, high: float) -> Rule:
-    """Return the rule for a time span that may also be written as text, such as `1h30m`."""
+    """Return a rule that accepts a duration from `low` to `high` seconds, including as text such as `1h30m`."""
 
     def check(value: object, name: str) -> float:
         if isinstance(value, str) and (value := parse_span(value)) is None:
@@ -76,7 +79,7 @@ def span(low: float, high: float) -> Rule:
 
 
 def one_of(choices: Sequence[str]) -> Rule:
-    """Return the rule for one of a few words."""
+    """Return a rule that accepts only the strings in `choices`."""
 
     def check(value: object, name: str) -> object:
         if value not in choices:
@@ -87,7 +90,10 @@ def one_of(choices: Sequence[str]) -> Rule:
 
 
 def parse_time(text: str, name: str) -> float:
-    """Return a past time as people write it: an age, ISO 8601 (local without a zone), or seconds since the epoch."""
+    """Parse a time entered by a user, and return it as seconds since the epoch. Raises InvalidEnvelope.
+
+    The text can be an age such as `2h`, an ISO 8601 time (local time if it has no zone), or seconds since the epoch.
+    """
     if (age_seconds := parse_span(text)) is not None:
         return time.time() - age_seconds
     if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is an age that lacks its unit.

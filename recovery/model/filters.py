@@ -1,7 +1,7 @@
-"""Which tasks are listed: one filter for `Queue.tasks`, the commands, the API and the page.
+"""The filter for task lists, shared by `Queue.tasks`, the commands, the HTTP API and the web page.
 
-A new criterion is declared here and named in `Queue.tasks`. It is compared with the column of its name, unless
-`repositories.tasks.lists` has another condition for it.
+To add a criterion, declare it here and add it to `Queue.tasks`. It is compared with the column of the same name, unless
+`repositories.tasks.lists` defines a special condition for it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ COUNTED_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Criterion:
-    """What is known about one criterion. `label` is for the page, and `usage` for the commands."""
+    """The declaration of one filter criterion. `label` appears on the web page, and `usage` in command-line help."""
 
     rule: Rule
     label: str
@@ -34,7 +34,10 @@ def criterion(rule: Rule, label: str, usage: str, description: str) -> Any:
 
 @dataclass(slots=True, kw_only=True)
 class TaskFilter:
-    """A task must meet every criterion that is not None. Raises InvalidEnvelope for a wrong value."""
+    """The criteria for listing tasks. A task matches if it meets every criterion that is not None.
+
+    The constructor raises InvalidEnvelope for an invalid value.
+    """
 
     text: str | None = criterion(
         TITLE, "Search", "--text TEXT", "Only tasks with this text in the title, an id, the function name or the error."
@@ -82,7 +85,7 @@ class TaskFilter:
 
     @classmethod
     def from_texts(cls, texts: Mapping[str, str | None], read_time: Callable[[str, str], float] = parse_time) -> Self:
-        """Read a filter from a query, a form or the options of a command. Other names are ignored."""
+        """Parse a filter from query parameters, form fields or command options. Unknown names are ignored."""
         values: dict[str, Any] = {}
         for name, spec in CRITERIA.items():
             if (text := texts.get(name)) is not None:

@@ -13,18 +13,24 @@ T = TypeVar("T")
 def quick_maker(frozen: Callable[P, T]) -> Callable[P, T]:
     """Return a faster constructor for a frozen dataclass with slots.
 
-    The usual one makes a call for each field, which matters at thousands of tasks a second. This one fills in a mutable
-    twin, and then changes its class.
+    The generated `__init__` calls `object.__setattr__` for each field, which is noticeable at thousands of tasks per
+    second. This constructor instead creates a mutable object with the same fields, and then changes its class.
     """
 
     def freeze(twin: Any) -> None:
         twin.__class__ = frozen
 
-    same = [(it.name, it.type, field(default=it.default, kw_only=it.kw_only)) for it in fields(cast("Any", frozen))]
-    return make_dataclass("Twin", same, namespace={"__post_init__": freeze}, slots=True, eq=False, repr=False)
+    twin_fields = [
+        (original.name, original.type, field(default=original.default, kw_only=original.kw_only))
+        for original in fields(cast("Any", frozen))
+    ]
+    return make_dataclass("Twin", twin_fields, namespace={"__post_init__": freeze}, slots=True, eq=False, repr=False)
 
 
 def set_fields(record: object, **values: object) -> None:
-    """Change a frozen record in place: in `__post_init__`, or to update the claim that a handler already holds."""
+    """Set fields of a frozen dataclass instance in place.
+
+    This is used in `__post_init__`, and to update a claim that was already passed to a handler.
+    """
     for name, value in values.items():
         object.__setattr__(record, name, value)

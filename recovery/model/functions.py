@@ -1,4 +1,4 @@
-"""Task functions: how a call becomes a message, and a payload a call again (clauses 4.19 and 4.20)."""
+"""Task functions, and the conversion of their arguments to and from message payloads (clauses 4.19 and 4.20)."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     AsyncBind = AsyncConnection | AsyncSession | async_scoped_session[Any]
 
 C = ParamSpec("C")
-"""The parameters of a plain call."""
+"""The parameters of a task function when it is called directly."""
 P = ParamSpec("P")
-"""Those of a message: all but the claim, the session and the steps, which come from the worker."""
+"""The parameters that a sender passes: all except the claim, session and steps, which the worker supplies."""
 R = TypeVar("R")
 H = TypeVar("H", bound=Callable[..., Any])
 CheckArguments = Literal["raise", "warn"]
@@ -53,7 +53,7 @@ logger = logging.getLogger("recovery")
 
 
 class MessageOptions(TypedDict, total=False):
-    """The options of `Queue.send` that a `Message` has."""
+    """The options that can be set on a `Message`. They mean the same as in `Queue.send`."""
 
     message_id: str
     deadline: float | datetime
@@ -72,19 +72,22 @@ class MessageOptions(TypedDict, total=False):
 
 
 class Sender(Protocol):
-    """Sends the messages of an App's functions."""
+    """The interface through which a task function sends its messages. `AppDatabase` implements it."""
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
-        """Return the `Ack` or, for an async `bind`, a coroutine for it."""
+        """Send a message and return its `Ack`, or a coroutine for the `Ack` if `bind` is async."""
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
 
     def carried_values(self) -> dict[str, str] | None:
-        """Return the present text of the App's `carry=` variables."""
+        """Return the current values of the App's `carry=` context variables as strings, or None if none is set."""
 
 
 class UnknownArgumentError(Exception):
-    """An argument has a part that only another version of the function can take. Both texts may be logged."""
+    """An argument contains a field or enum member that this version of the task function does not accept.
+
+    `part` describes that field or member, and `remedy` suggests a fix. Both are safe to log.
+    """
 
     def __init__(self, part: str, remedy: str) -> None:
         super().__init__(part)
@@ -101,7 +104,10 @@ MISMATCH: Final = (
     "converted to that type."
 )
 WARNINGS_MAX: Final = 100
-"""For each function. The names of unknown fields come from its senders."""
+"""The maximum number of warnings about unknown fields per task function.
+
+Senders choose the field names, so without a limit the set of logged warnings could grow indefinitely.
+"""
 MAX_RETRIES_REMEDY: Final = "Use max_attempts=, which also counts the first attempt."
 _USING_OPTIONS: Final = (*MessageOptions.__annotations__, "own_transaction")
 _QUEUE_REMEDY: Final = 'A task function has one queue: @app.task(queue="mail").'
@@ -117,7 +123,7 @@ _OPTION_REMEDIES: Final = {
     "args": _ARGUMENTS_REMEDY,
     "kwargs": _ARGUMENTS_REMEDY,
 }
-"""What to do instead, for each option of Celery or `Queue.send` that is refused here."""
+"""Hints for users who pass `using()` an unsupported option from Celery or `Queue.send`, by option name."""
 _SEND_REMEDY: Final = (
     " To send it, write function.send(...) or, in your own transaction, function.on(session).send(...)."
 )
@@ -126,7 +132,7 @@ _DECORATOR_REMEDY: Final = (
     "wrapper. For a session, use @app.task(session=True) in place of the decorator."
 )
 _CODE_ATTRIBUTES: Final = ("__code__", "__defaults__", "__kwdefaults__", "__globals__")
-"""By these, `inspect` takes an object for a function, and tells whether it is async."""
+"""The attributes that `inspect` uses to recognize an object as a function, and to detect whether it is async."""
 
 
 class TaskFunction(Generic[C, P, R]):
@@ -173,7 +179,8 @@ class TaskFunction(Generic[C, P, R]):
                 "object's id, or a staticmethod, or register the method of one object: app.task(mailer.send)"
             )
         first = list(signature_of(function).parameters.values())[:filled_count]
-        if sum(one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD) for one in first) < filled_count:
+        positional_kinds = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+        if sum(parameter.kind in positional_kinds for parameter in first) < filled_count:
             raise Misconfigured(
                 f"{self.name} declares claim=, session= or steps=, so it must take those values as its first "
                 "parameters."
@@ -232,19 +239,19 @@ class TaskFunction(Generic[C, P, R]):
         self.failure_hooks.append(hook)
         return hook
 
-    if not TYPE_CHECKING:  # A type checker would accept every misspelt name.
+    if not TYPE_CHECKING:  # A visible __getattr__ would make type checkers accept misspelled names.
 
         def __getattr__(self, name: str) -> Any:
-            """Have the attributes of the function, so that other libraries can treat this as one."""
+            """Forward attribute lookups to the wrapped function, so that libraries can treat this as a function."""
             hint = _SEND_REMEDY if name in ("delay", "apply_async") else ""
             function = vars(self).get("function")
-            source = _with_code(function) if name in _CODE_ATTRIBUTES else function
+            source = _underlying_function(function) if name in _CODE_ATTRIBUTES else function
             if hint or function is None or name in ("__deepcopy__", "__setstate__") or not hasattr(source, name):
                 raise AttributeError(f"A task function has no attribute {name!r}.{hint}")
             return getattr(source, name)
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Be pickled and copied by name, as a function is, if this stands in its place."""
+        """Pickle and copy this object by name, like a function, or by value if it cannot be found by its name."""
         name = getattr(self, "__qualname__", "")
         named = reduce(
             lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(self.__module__)
@@ -263,13 +270,16 @@ class TaskFunction(Generic[C, P, R]):
 
     @cached_property
     def _readers(self) -> dict[str, Reader]:
-        """Made at the first use, because an annotation may name a class that is defined further down."""
+        """The `Reader` that validates and converts the argument for each parameter, by parameter name.
+
+        The readers are created on first use, because an annotation may refer to a class that is defined later.
+        """
         readers = {}
         for name, parameter in self._signature.parameters.items():
             try:
                 kind = evaluated(parameter.annotation, self.function)
                 if parameter.default is None and kind not in (Parameter.empty, Any):  # As in `user_id: int = None`.
-                    with suppress(TypeError):  # `Reader` refuses what is no type.
+                    with suppress(TypeError):  # If `kind` is not a type, `Reader` rejects it below.
                         kind = kind | None
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
@@ -281,24 +291,29 @@ class TaskFunction(Generic[C, P, R]):
                 reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"
                 if not self._decorator_hint or parameter.default is Parameter.empty:
                     raise Misconfigured(reason) from error
-                readers[name] = _NoReader(reason)
+                readers[name] = _RejectingReader(reason)
         return readers
 
-    def _named(self, kind: object) -> str | None:
-        """Return the name of `*args` or of `**kwargs`."""
-        return next((name for name, one in self._signature.parameters.items() if one.kind is kind), None)
+    def _variadic_name(self, kind: object) -> str | None:
+        """Return the name of the function's `*args` or `**kwargs` parameter, as chosen by `kind`, or None."""
+        return next((name for name, parameter in self._signature.parameters.items() if parameter.kind is kind), None)
 
     def _payload(self, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Arguments are stored by name, and defaults not at all, so that the function can change."""
+        """Serialize the arguments of a call into a message payload.
+
+        Arguments are stored by name and defaults are omitted, so that queued tasks survive changes to the signature.
+        """
         try:
             arguments = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            asks = [
+            flags = [
                 word
                 for word, name in (("claim", "claim"), ("session", "session"), ("steps", "task"))
                 if f"{name!r}" in str(error)
             ]
-            hint = f" To have the worker pass it, make it the first parameter, and add {asks[0]}=True." if asks else ""
+            hint = (
+                f" To have the worker pass it, make it the first parameter, and add {flags[0]}=True." if flags else ""
+            )
             hint += self._decorator_hint if str(error).startswith("missing") else ""
             raise InvalidEnvelope(f"{self.name}.message(): {error}.{hint}", field="payload") from None
         payload: dict[str, Any] = {FUNCTION_KEY: self.name}
@@ -316,7 +331,7 @@ class TaskFunction(Generic[C, P, R]):
         return key in self._signature.parameters and self._signature.parameters[key].kind is not Parameter.VAR_KEYWORD
 
     def _encoded(self, name: str, value: Any, reader: Reader) -> Any:
-        if isinstance(reader, _NoReader):
+        if isinstance(reader, _RejectingReader):
             raise Misconfigured(reader.reason)
         try:
             plain, losses = plain_argument(value, reader, name, self.name)
@@ -337,25 +352,31 @@ class TaskFunction(Generic[C, P, R]):
             logger.warning(MISMATCH, name, self.name)
 
     def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
-        """For the worker: return a key of a payload that is no parameter here, but could be one in other code."""
+        """Return the first payload key that is a valid parameter name, but that this function does not accept.
+
+        The worker uses this to detect messages that were sent for another version of the function.
+        """
         for key in payload:
             if key not in self._signature.parameters and is_field_name(key):
-                return None if self._named(Parameter.VAR_KEYWORD) else key
+                return None if self._variadic_name(Parameter.VAR_KEYWORD) else key
         return None
 
     def _arguments(self, payload: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
-        """For the worker: return the arguments of a payload. Raises MismatchError or UnknownArgumentError."""
+        """Parse a payload into the positional and keyword arguments with which the worker calls the function.
+
+        Raises MismatchError or UnknownArgumentError.
+        """
         values = {}
-        others = self._named(Parameter.VAR_KEYWORD)
+        kwargs_name = self._variadic_name(Parameter.VAR_KEYWORD)
         for key, value in payload.items():
             if key == FUNCTION_KEY:
                 continue
-            name = key if self._is_parameter(key) else others
+            name = key if self._is_parameter(key) else kwargs_name
             if name is None:
                 raise MismatchError("an unknown argument", f"{self.name} has no parameter {key!r}")
             values[key] = self._argument(name, value)
         args = []
-        is_by_position = self._named(Parameter.VAR_POSITIONAL) in values
+        is_by_position = self._variadic_name(Parameter.VAR_POSITIONAL) in values
         for name, parameter in self._signature.parameters.items():
             if parameter.kind is Parameter.VAR_POSITIONAL:
                 args += values.pop(name, ())
@@ -374,7 +395,7 @@ class TaskFunction(Generic[C, P, R]):
             value = self._readers[name].read(plain)
         except MismatchError as mismatch:
             if not mismatch.is_unknown_part:
-                if self._passes_mismatches and not isinstance(self._readers[name], _NoReader):
+                if self._passes_mismatches and not isinstance(self._readers[name], _RejectingReader):
                     self._warn_of_mismatch(name if self._is_parameter(name) else "**kwargs")
                     return plain
                 raise MismatchError(name, mismatch.details) from None
@@ -385,7 +406,7 @@ class TaskFunction(Generic[C, P, R]):
             remedy = "If it was removed, add it again."
             raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
         for dropped, item, owner in () if value is plain else dropped_fields(plain, value):
-            if self._passes_mismatches and isinstance(owner, dict):  # Its TypedDict does not declare this key.
+            if self._passes_mismatches and isinstance(owner, dict):  # The TypedDict does not declare this key.
                 self._warn_of_mismatch(name)
                 owner[dropped] = item
             elif is_field_name(dropped) and (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
@@ -434,7 +455,7 @@ class MessageMaker(Generic[P]):
     def on(self, connection: AsyncBind) -> JoinedFunction[P, Coroutine[Any, Any, Ack]]: ...
     def on(self, connection: Bind | AsyncBind) -> JoinedFunction[P, Any]:
         """See `TaskFunction.on`."""
-        if connection is None:  # It would be taken for a send in a transaction of its own.
+        if connection is None:  # The sender would treat None as a send without a transaction to join.
             raise Misconfigured("on() takes a SQLAlchemy Session or Connection, not None.")
         return JoinedFunction(self, partial(_checked_sender(self._sender).send, bind=connection))
 
@@ -464,7 +485,7 @@ class JoinedFunction(Generic[P, R]):
 
 
 def check_failure_hook(hook: Callable[..., Any]) -> None:
-    """Raise Misconfigured unless a function can be called with an error and a claim."""
+    """Raise Misconfigured unless `hook` can be called with two arguments: an error and a claim."""
     try:
         signature_of(hook).bind(None, None)
     except TypeError as error:
@@ -477,8 +498,11 @@ def _checked_sender(sender: Sender | None) -> Sender:
     return sender
 
 
-class _NoReader(Reader):
-    """For an optional parameter that no message can have. The function's decorator may supply it."""
+class _RejectingReader(Reader):
+    """A placeholder reader that rejects every value, for an optional parameter whose type cannot be read from JSON.
+
+    Such a parameter is allowed on a decorated function, because the decorator may supply the argument.
+    """
 
     def __init__(self, reason: str) -> None:
         super().__init__(Any)
@@ -489,7 +513,10 @@ class _NoReader(Reader):
 
 
 def _is_method(function: Any) -> bool:
-    """Whether a function in a class expects an object that no message has: one with an annotation can be sent."""
+    """Return whether a function is a classmethod or an unbound method, which a worker could not call.
+
+    A `self` or `cls` parameter with a type annotation does not count, because its value can be sent in the message.
+    """
     if isinstance(function, classmethod):
         return True
     owner = getattr(function, "__qualname__", "").rpartition(".")[0]
@@ -498,7 +525,7 @@ def _is_method(function: Any) -> bool:
     return is_in_class and first is not None and first.name in ("self", "cls") and first.annotation is first.empty
 
 
-def _with_code(function: Any) -> Any:
+def _underlying_function(function: Any) -> Any:
     """Return the function that runs when a partial or a callable object is called."""
     while isinstance(function, partial):
         function = function.func
@@ -506,7 +533,11 @@ def _with_code(function: Any) -> Any:
 
 
 def _check_options(options: Mapping[str, object]) -> None:
-    """Catch the habits of other libraries at the line that has them. `send` checks the values."""
+    """Raise InvalidEnvelope for an unknown option of `using()`, or a timedelta passed as `deadline` or `run_at`.
+
+    These mistakes are common among users of other libraries, so they are reported early. All other validation happens
+    in `send`.
+    """
     for name, value in options.items():
         if name not in MessageOptions.__annotations__:
             remedy = _OPTION_REMEDIES.get(name) or f"Its options are {', '.join(_USING_OPTIONS)}."

@@ -1,4 +1,4 @@
-"""The times of a schedule: a cron expression, or an interval (clause 13.12)."""
+"""Interval schedules, and helpers that accept either an interval or a cron expression (clause 13.12)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,20 @@ from recovery.model.options import EXPIRES_IN_MAX
 
 EVERY: Final = span(5.0, EXPIRES_IN_MAX)
 PREFIX: Final = "@every "
-"""An interval is stored in place of a cron expression, as `@every 90s`."""
+"""The prefix that marks a schedule's stored cron expression as an interval, as in `@every 90s`."""
 
 
 class Interval:
-    """The multiples of a number of seconds since the epoch. It has the methods of `Cron`."""
+    """The firing times of an `every=` schedule: each multiple of the interval since the epoch.
+
+    It has the same interface as `Cron`.
+    """
 
     zone = "UTC"
     time_format = "%H:%M:%S"
 
     def __init__(self, every: object) -> None:
-        """Raises InvalidEnvelope."""
+        """Validate the interval. Raises InvalidEnvelope unless it is a whole number of seconds within the limits."""
         seconds = EVERY.check(every, "every")
         if not seconds.is_integer():
             raise InvalidEnvelope("every must be a whole number of seconds.", field="every")
@@ -31,19 +34,19 @@ class Interval:
         self.expression = f"{PREFIX}{self.seconds}s"
 
     def describe(self) -> str:
-        """Return the interval in English."""
+        """Describe the interval in English."""
         return f"Every {self.seconds:,} seconds"
 
     def warnings(self) -> Iterator[str]:
-        """Yield nothing: an interval does what it says."""
+        """Yield no warnings. This method exists only to match the interface of `Cron`."""
         return iter(())
 
     def next_after(self, moment: float) -> float:
-        """Return the first time after a moment."""
+        """Return the first firing time after `moment`."""
         return float((moment // self.seconds + 1) * self.seconds)
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Sum up the times from `first`, which is one of them, until now."""
+        """Summarize the firing times from `first` until `now`. `first` must itself be a firing time."""
         latest = self.next_after(now) - self.seconds
         return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
 
@@ -57,12 +60,15 @@ def is_interval(expression: str) -> bool:
 
 
 def stored_times(expression: str, zone: str) -> Times:
-    """Return the times of a stored schedule. Raises InvalidEnvelope."""
+    """Parse a schedule's stored expression into a `Cron` or an `Interval`. Raises InvalidEnvelope."""
     return Interval(expression.removeprefix(PREFIX)) if is_interval(expression) else Cron(expression, zone)
 
 
 def checked_times(cron: str | None, every: Duration | str | None, zone: str) -> Times:
-    """Return the times that a user has asked for. Raises InvalidEnvelope."""
+    """Validate a schedule's `cron`, `every` and `zone`, and return a `Cron` or an `Interval`.
+
+    Raises InvalidEnvelope.
+    """
     if (cron is None) == (every is None):
         raise InvalidEnvelope("A schedule needs either cron or every. Give one of them.", field="cron")
     times = Interval(every) if cron is None else stored_times(cron, zone) if type(cron) is str else Cron(cron, zone)

@@ -1,4 +1,7 @@
-"""What a task is called for people. A label can quote the payload, so it never goes into a log."""
+"""Build human-readable labels for tasks.
+
+A label can quote the payload, so it must never be logged. Use `logged_name` in logs.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ ARGUMENTS_CHARACTERS = 120
 
 
 class Named(Protocol):
-    """What a log may say of a task."""
+    """The attributes of a task that are safe to log."""
 
     @property
     def task_id(self) -> str: ...
@@ -35,9 +38,11 @@ class Named(Protocol):
 
 
 def label(task: Task | Claim) -> str:
-    """Return the title, else the sender's own id, else the start of the prompt, the question or the payload.
+    """Return a human-readable label for a task.
 
-    The id of a task function or of a webhook's delivery follows the name of the function or the event.
+    The label is the title if there is one, then the message id if the sender chose it, and otherwise an excerpt of the
+    prompt, question or payload. Without a title, the label of a task function or a webhook delivery is the function or
+    event name, followed by the message id if the sender chose it.
     """
     if task.title is not None:
         return f"event {task.title} from {task.sender}" if task.message_id.startswith(EVENT_PREFIX) else task.title
@@ -55,7 +60,10 @@ def label(task: Task | Claim) -> str:
 
 
 def quoted_label(task: Task) -> str:
-    """Return the label for a terminal. An id is quoted for pasting into a shell, and a prompt for reading."""
+    """Return a task's label, quoted for display in a terminal.
+
+    A message id gets shell quoting, so that it can be pasted into a command. Other text is quoted for reading.
+    """
     text = label(task)
     if task.title is None and (subject := _subject(task)) is not None:
         return text if _has_generated_id(task) else f"{printable(subject)} {in_quotes(task.message_id)}"
@@ -63,7 +71,10 @@ def quoted_label(task: Task) -> str:
 
 
 def call_of(task: Task) -> str | None:
-    """Return the function of a task with its arguments, shortened. Only lists and a task's own view have these."""
+    """Format a task as a shortened function call, such as `export(user_id=7)`, or return None if it has no function.
+
+    Secrets are masked. The result contains arguments, so it is shown only in task lists and task details.
+    """
     if task.function is None:
         return None
     named = ((name, value) for name, value in masked(task.payload).items() if name != FUNCTION_KEY)
@@ -77,7 +88,7 @@ def _shortened_json(value: object) -> str:
 
 
 def listed_label(task: Task, *, is_quoted: bool = False) -> str:
-    """Return the label for a list: that of a task function has its arguments."""
+    """Return a task's label for a task list. For a task function, it includes the arguments."""
     text = quoted_label(task) if is_quoted else label(task)
     call = call_of(task)
     if call is None:
@@ -86,18 +97,21 @@ def listed_label(task: Task, *, is_quoted: bool = False) -> str:
 
 
 def subject_of(function: str | None, queue: str | None) -> str:
-    """Return what a group of tasks is called."""
+    """Return the display name for a group of tasks: its function, such as `export()`, or otherwise its queue."""
     return f"queue {queue!r}" if function is None else f"{function}()"
 
 
 def asked_text(payload: object) -> str | None:
-    """Return the start of a payload's prompt or question, if it has one."""
+    """Return a one-line excerpt of the payload's `prompt` or `question` field, or None if it has neither."""
     texts = map(payload.get, TEXT_FIELDS) if isinstance(payload, dict) else ()
     return next((shortened(text) for text in texts if isinstance(text, str) and text.strip()), None)
 
 
 def logged_name(task: Named) -> str:
-    """Return what a task is called in a log or an error, with an id for commands and nothing of its payload."""
+    """Return a name for a task that is safe for logs and error messages.
+
+    It includes an id that commands accept, and nothing from the payload.
+    """
     if task.title is not None:
         return f"{task.task_id[:12]} {quoted_text(task.title)}"
     if not _has_generated_id(task):
@@ -106,7 +120,7 @@ def logged_name(task: Named) -> str:
 
 
 def _subject(task: Task | Claim) -> str | None:
-    """Return the function that a task asks for, or the event that a webhook has stored (clause 14.3)."""
+    """Return the name of the task's function, or of the webhook event that created it (clause 14.3), or None."""
     if task.function is not None:
         return f"{task.function}()"
     payload = task.payload if isinstance(task.payload, dict) else {}
@@ -121,9 +135,10 @@ def _has_generated_id(task: Named) -> bool:
 
 
 def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> dict[str, str]:
-    """Return, by the id of each child, the label of the first task of its chain.
+    """Map the id of each child task to the label of its root task, which is the first task of its chain.
 
-    `find` returns a task as the reader may see it. A request whose payload is hidden from the reader is left out.
+    `find` looks up a task with the viewer's permissions. A child is omitted if the viewer may not see the root's
+    payload.
     """
     roots = {task.task_id: task.root for task in tasks if task.parent and task.root}
     listed = {task.task_id: task for task in tasks}

@@ -1,4 +1,4 @@
-"""What a task reports while it runs: its progress, and the end of its output."""
+"""The progress and output that a task reports while it runs."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ class Log:
     at: float = 0.0
 
     def after(self, end: int) -> str:
-        """Return the output that is new since an earlier `end`, as far as it is kept."""
+        """Return the output that was added since an earlier value of `end`, except any that was already discarded."""
         return self.output[max(0, len(self.output) - (self.end - end)) :]
 
     def progress_line(self) -> str:
-        """Return the progress as people read it, such as `40% Copying`, or an empty text."""
+        """Format the progress for display, such as `40% Copying`. Return an empty string if there is none."""
         percent = "" if self.fraction is None else f"{self.fraction:.0%}"
         return f"{percent} {self.progress or ''}".strip()
 
 
 def storable_end(output: str) -> str:
-    """Return the end of some output, with a replacement for each character that a database cannot store."""
+    """Return the tail of a task's output that fits the size limit, replacing characters that cannot be stored."""
     return output[-OUTPUT_CHARACTERS_MAX:].replace("\0", "\ufffd").encode(errors="replace").decode()
 
 
 def checked_progress(text: object, fraction: object) -> tuple[str | None, float | None]:
-    """Return a progress that can be stored. Raises InvalidEnvelope for a wrong fraction."""
+    """Return the text and fraction of a progress report, ready to store. Raises InvalidEnvelope for a bad fraction."""
     line = None if text is None else _progress_text(text)
     if fraction is None:
         return line, None
@@ -53,7 +53,7 @@ def checked_progress(text: object, fraction: object) -> tuple[str | None, float 
 
 
 def _progress_text(text: object) -> str:
-    """A text that is cut ends with a mark."""
+    """Make a progress text safe to store, truncating it with an ellipsis if it is too long."""
     line = safe_text(text, PROGRESS_BYTES_MAX + 4)  # Enough for one more character.
     if len(line.encode()) <= PROGRESS_BYTES_MAX:
         return line
@@ -61,5 +61,5 @@ def _progress_text(text: object) -> str:
 
 
 def without_colours(output: str) -> str:
-    """Return output without the codes for colours, and with a line of its own for each state of a progress bar."""
+    """Remove ANSI colour codes from output, and turn the carriage returns of progress bars into line breaks."""
     return re.sub(r"\r+\n?", "\n", re.sub(r"\x1b\[[0-9;]*[mK]", "", output))

@@ -1,7 +1,7 @@
-"""The options of a message. Checks, fingerprints, retries, the service and its client all read them from here.
+"""The declarations of message options, used by validation, fingerprints, retries, the service and its client.
 
-A new option is declared here, named in the classes of `messages` and in `Queue.send`, and gets a column of its name in
-the inbox or the tasks table.
+To add an option, declare it here, add it to the classes in `messages` and to `Queue.send`, and add a column with the
+same name to the inbox or tasks table.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ EXPIRES_IN: Final = 604_800.0
 EXPIRES_IN_MAX: Final = 31_622_400.0
 ATTEMPTS_MAX: Final = 10
 ATTEMPTS_LIMIT: Final = 1_000_000
-"""The most that the setting `attempts_max` can allow."""
+"""The upper bound for the `attempts_max` setting."""
 PRIORITY_MAX: Final = 9
 KEEP_SECONDS_MIN: Final = 60.0
 SKIP: Final = "skip"
@@ -31,22 +31,22 @@ REPLACE: Final = "replace"
 UNIQUE: Final = "unique"
 DEBOUNCE: Final = "debounce"
 DEBOUNCE_DELAYS_MAX: Final = 10
-"""A debounced task is claimable at the latest so many times its `delay` after the first message of its burst."""
+"""Limits how long debouncing can postpone a task: this multiple of `delay`, counted from the burst's first message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """What is known about one option."""
+    """The declaration of one message option: its default, validation rule, description and flags."""
 
     default: Any
     rule: Rule
     description: str
     is_timing: bool = False
-    """Whether it says when the task runs. Such an option is not stored as it is, and a retry does not keep it."""
+    """True if the option controls when the task runs. Such an option is not stored directly, and retries drop it."""
     is_content: bool = True
-    """Whether it is in the fingerprint, so that another value under the same message id is refused."""
+    """True if the option is part of the fingerprint, so that resending the id with another value is refused."""
     is_shown: bool = True
-    """Whether `recovery show` and the page name it, unless it has its default."""
+    """True if `recovery show` and the web page display the option when it differs from its default."""
 
 
 def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
@@ -56,7 +56,7 @@ def option(default: Any, rule: Rule, description: str, **flags: bool) -> Any:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Options:
-    """The options of a message, after they were checked."""
+    """The validated options of a message."""
 
     priority: int = option(0, integer(0, PRIORITY_MAX), "Tasks with a higher priority are claimed first.")
     max_attempts: int = option(
@@ -119,7 +119,7 @@ STORED_OPTIONS: Final = tuple(name for name, spec in OPTIONS.items() if not spec
 
 
 def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
-    """Return the options that an envelope sets. Raises InvalidEnvelope."""
+    """Validate and return the options that are set on an envelope. Raises InvalidEnvelope."""
     for name, other in DURATION_OF.items():
         if getattr(envelope, name) is not None and getattr(envelope, other) is not None:
             raise InvalidEnvelope(f"Give {name} or {other}, not both.", field=name)
@@ -139,7 +139,10 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
 
 
 def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return options that replace earlier ones: a `deadline` also clears an earlier `expires_in`, and so on."""
+    """Return `options`, plus None for each alternative that they override.
+
+    For example, `deadline` adds `expires_in=None`, so that merging the result into earlier options does not set both.
+    """
     cleared = {name: None for pair in DURATION_OF.items() if not options.keys().isdisjoint(pair) for name in pair}
     return {**cleared, **options}
 
@@ -156,7 +159,7 @@ def _checked_attempts(value: object, attempts_max: int) -> Any:
 
 
 def describe_options(task: object) -> list[str]:
-    """Return what is special about a task in words, such as `priority 3`."""
+    """Return a short description of each displayed task option that differs from its default, such as `priority 3`."""
     values = {name: getattr(task, name) for name in STORED_OPTIONS if OPTIONS[name].is_shown}
     texts = {name: repr(value) for name, value in values.items() if value != OPTIONS[name].default}
     if "keep" in texts:

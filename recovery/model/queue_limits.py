@@ -1,4 +1,4 @@
-"""The limits of a queue (section 17 of the contract)."""
+"""The rate and concurrency limits of a queue (section 17 of the contract)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ class QueueLimit:
 
 
 class Pace(NamedTuple):
-    """A rate as the seconds between two starts, and the number of starts that an idle queue saves up."""
+    """A queue's rate limit, expressed as an interval between task starts and a burst size.
+
+    `burst` is the number of tasks that may start at once after the queue has been idle.
+    """
 
     interval_seconds: float
     burst: int
@@ -44,12 +47,15 @@ class Pace(NamedTuple):
         return cls(seconds / count, max(1, count // seconds))
 
     def first_start(self, next_at: float | None, now: float) -> float:
-        """Return the time of the first start that has not been used. It has passed if some are saved up."""
+        """Return the earliest time at which the rate limit allows the next task to start.
+
+        The time is in the past if the queue has unused burst capacity.
+        """
         if next_at is not None and next_at > now + self.interval_seconds + 1:
-            return now  # The clock was set back, and the queue must not wait until it has caught up.
+            return now  # The clock was set back. Do not stall the queue until the clock catches up.
         return max(-math.inf if next_at is None else next_at, now - (self.burst - 1) * self.interval_seconds)
 
     def starts(self, next_at: float | None, now: float) -> int:
-        """Return how many tasks may start now."""
-        saved_seconds = now - self.first_start(next_at, now) + 1e-6  # Times near 10^9 are rounded by about that much.
+        """Return how many tasks the rate limit allows to start now."""
+        saved_seconds = now - self.first_start(next_at, now) + 1e-6  # Allow for the rounding error of float timestamps.
         return max(0, min(self.burst, math.floor(saved_seconds / self.interval_seconds) + 1))

@@ -1,4 +1,4 @@
-"""A schedule, as callers get it back, and the checks of a new one."""
+"""The `Schedule` type that the API returns, and the validation of new schedules."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ SKIP: Final = "skip"
 MISSED: Final = "missed"
 OVERLAP: Final = "overlap"
 FUNCTION_PREFIX: Final = "cron:"
-"""How the name of a schedule begins that a task function declares."""
+"""The name prefix of schedules that are declared on a task function with `cron=` or `every=`."""
 LATE_SECONDS: Final = 60.0
-"""A time that nobody has fired for this long is missed."""
+"""A scheduled time counts as missed if no worker has fired it within this many seconds."""
 NAME_BYTES_MAX: Final = 100
-"""The name and a time stand together in a message id."""
+"""The maximum length of a schedule name. The name and a timestamp must fit into a message id together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Schedule:
 
 
 def check_firing(missed: object, overlap: object) -> None:
-    """Check the options that say which times are skipped. Raises InvalidEnvelope."""
+    """Validate a schedule's `missed` and `overlap` options. Raises InvalidEnvelope."""
     one_of((ONCE, SKIP)).check(missed, "missed")
     if type(overlap) is not bool:
         raise InvalidEnvelope("overlap must be True or False.", field="overlap")
@@ -92,7 +92,10 @@ def check_firing(missed: object, overlap: object) -> None:
 def checked_schedule(
     name: str, times: Times, message: object, missed: str, overlap: bool, settings: Limits
 ) -> dict[str, Any]:
-    """Return the columns that define a schedule. Raises InvalidEnvelope, or Misconfigured without a principal."""
+    """Validate a new schedule, and return the column values to store.
+
+    Raises InvalidEnvelope for an invalid argument, or Misconfigured if the settings have no principal.
+    """
     if len(checked_text(name, "name").encode()) > NAME_BYTES_MAX or name.startswith("recovery:"):
         sentence = f"name must have at most {NAME_BYTES_MAX} bytes, and not begin with 'recovery:'."
         raise InvalidEnvelope(sentence, field="name", limit=NAME_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""Arguments that look like secrets, which people are not shown and cannot search for (clause 8.21)."""
+"""Detect task arguments that look like secrets, and hide them from display and search (clause 8.21)."""
 
 from __future__ import annotations
 
@@ -17,18 +17,21 @@ SECRET_NAME: Final = re.compile(
 )
 MEMBER_NAME: Final = re.compile(r'"(?P<name>[^"]*)": ?')
 NAMED_VALUE: Final = re.compile(r'(?P<name>[\w-]+)="?(?P<value>.+?)"?')
-"""The quotes are those with which lists print a string."""
+"""Matches a `NAME=VALUE` search. The value may be in double quotes, because task lists print strings that way."""
 
 
 def masked(value: Any) -> Any:
-    """Return a JSON value with `MASK` for everything whose name looks like that of a secret, at any depth."""
+    """Return a copy of a JSON value in which every field with a secret-looking name, at any depth, is set to `MASK`."""
     if isinstance(value, dict):
         return {name: MASK if _is_secret(name, item) else masked(item) for name, item in value.items()}
     return list(map(masked, value)) if isinstance(value, list) else value
 
 
 def masked_start(text: str) -> str:
-    """Return the start of a JSON text. It may be cut anywhere, so it ends at the first secret."""
+    """Hide the secrets in a JSON text by cutting it off at the first field with a secret-looking name.
+
+    The text cannot be parsed and masked field by field, because it may already be truncated.
+    """
     for member in MEMBER_NAME.finditer(text):
         if SECRET_NAME.search(member["name"]):
             return f'{text[: member.end()]}"{MASK}"…'
@@ -41,7 +44,10 @@ def _is_secret(name: object, value: object) -> bool:
 
 
 def has_argument(payload: Any, wanted: str) -> bool:
-    """Whether a payload has this value at any depth, and not as a secret. `NAME=VALUE` also gives its name."""
+    """Return whether a payload contains the value `wanted` at any depth, ignoring secret fields.
+
+    If `wanted` has the form `NAME=VALUE`, it also matches a field with that name and value.
+    """
     named = NAMED_VALUE.fullmatch(wanted)
     pending: list[tuple[str | None, Any]] = [(None, payload)]
     while pending:
@@ -58,6 +64,9 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
 
 def stored_part(wanted: str) -> str:
-    """Return a text that is in the stored JSON of every payload that has this argument."""
+    """Return a substring that occurs in the stored JSON of every payload that matches the argument search `wanted`.
+
+    SQL can use it to narrow down the candidates for `has_argument`.
+    """
     named = NAMED_VALUE.fullmatch(wanted)
     return canonical_json(wanted if named is None else named["value"])[1:-1]

@@ -1,4 +1,4 @@
-"""The states of a task and of a reply (section 3 of the contract), and the reasons that the library itself gives."""
+"""Task and reply states (section 3 of the contract), and the built-in reasons for state changes."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ SENDING: Final = "sending"
 SENT: Final = "sent"
 DEAD: Final = "dead"
 KEPT: Final = "kept"
-"""The result of a task whose sender wants no reply."""
+"""The state of a reply that is stored but never delivered, because the sender asked for no reply."""
 DROPPED: Final = "dropped"
-"""A notice whose question ended before it was delivered."""
+"""The state of a notice that was not delivered because its question had already ended."""
 
 TASK_ACTIVE: Final = (PENDING, RUNNING)
 TASK_PARKED: Final = (SUSPENDED, ASKED, BLOCKED)
-"""Open, and never claimed: such a task waits for its calls, for an answer, or for its key or event."""
+"""The open states in which a task cannot be claimed, because it waits for calls, an answer, a key or an event."""
 TASK_OPEN: Final = TASK_ACTIVE + TASK_PARKED
 TASK_ENDED: Final = (DONE, FAILED, CANCELLED, EXPIRED, HOP_LIMIT)
 TASK_BAD_ENDS: Final = (FAILED, EXPIRED, HOP_LIMIT)
-"""The ends that nobody has asked for."""
+"""The final states that count as failures. `cancelled` is not one, because it is deliberate."""
 RETRYING: Final = "retrying"
-"""Not stored, but a state to list by: pending after an attempt that has failed."""
+"""A pseudo-state for filtering task lists. It matches tasks that are pending after a failed attempt."""
 OPEN: Final = "open"
-"""Another one to list by: any of `TASK_OPEN`."""
+"""A pseudo-state for filtering task lists. It matches any state in `TASK_OPEN`."""
 TASK_STATES: Final = TASK_OPEN + TASK_ENDED
 REPLY_STATES: Final = (PENDING, SENDING, SENT, DEAD)
 
-# Reasons are part of the reply, which never changes: so they never change either.
+# These reasons are included in replies, whose content must stay stable. Do not reword them.
 DEADLINE_REACHED: Final = "deadline reached"
 HOPS_REACHED: Final = "hop budget reached"
 CHAIN_REACHED: Final = "chain budget reached"

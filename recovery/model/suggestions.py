@@ -1,4 +1,7 @@
-"""Commands that we suggest. People and agents paste them into a shell, so a name in them must stay a name."""
+"""Build the command lines that errors and reports suggest to the user.
+
+People and agents paste these into a shell, so every name in them is quoted to prevent shell injection.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,14 @@ from contextlib import contextmanager
 from recovery.model.encoding.display import printable
 
 _database: list[dict[str, str | None]] = [{}]
-"""The last entry has the options that name the database of the running command."""
+"""A stack of options such as `--url` that select the database. The last entry is added to suggested commands."""
 
 
 def suggested(command: str, *arguments: str, **options: str | bool | None) -> str:
-    """Return a command line that is quoted for a shell, and acts on the database of the running command.
+    """Return a shell-quoted `recovery` command line, including the options that select the current database.
 
-    `command` is our own text, and is not quoted. An option that is True is a flag; None and False are left out.
-    `suggested("list", state="failed", queue="a b")` is `recovery list --state failed --queue 'a b'`.
+    `command` is trusted, and is not quoted. An option that is True becomes a flag; None and False are omitted. For
+    example, `suggested("list", state="failed", queue="a b")` returns `recovery list --state failed --queue 'a b'`.
     """
     flags = []
     for name, value in (
@@ -34,22 +37,25 @@ def suggested(command: str, *arguments: str, **options: str | bool | None) -> st
 
 
 def suggested_url() -> str | None:
-    """Return the URL that suggested commands have now."""
+    """Return the `--url` value that is currently added to suggested commands, if any."""
     return _database[-1].get("url")
 
 
 def suggested_app() -> str | None:
-    """Return the App that suggested commands have now."""
+    """Return the `--app` value that is currently added to suggested commands, if any."""
     return _database[-1].get("app")
 
 
 def for_this_database(sentence: str) -> str:
-    """Add the options of the running command to a suggestion about one task that another process has made."""
+    """Add the current database options to the `recovery COMMAND TASK_ID` suggestion at the end of a sentence.
+
+    This is for sentences that another process wrote, which lack the options of the running command.
+    """
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
 
 
 def quoted(word: str) -> str:
-    """Quote one word for a shell. What a terminal cannot show is written as the codes of its bytes."""
+    """Quote one word for a shell. Unprintable characters are written as octal escapes, in `$'...'` syntax."""
     if printable(word) == word:
         return shlex.quote(word)
     codes = (
@@ -62,7 +68,7 @@ def quoted(word: str) -> str:
 
 
 def in_quotes(name: str) -> str:
-    """Return a name as we print it: always in quotes, and so that it can be pasted into a shell."""
+    """Quote a name for display, in a form that is safe to paste into a shell. Unlike `quoted`, always add quotes."""
     if printable(name) != name:
         return quoted(name)
     if "'" not in name:
@@ -72,7 +78,7 @@ def in_quotes(name: str) -> str:
 
 @contextmanager
 def suggesting(options: dict[str, str | None]) -> Iterator[None]:
-    """Add these options to every command that is suggested meanwhile, in any thread."""
+    """Add `options` to every command that is suggested, in any thread, until the block ends."""
     _database.append(options)
     try:
         yield

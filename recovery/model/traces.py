@@ -1,4 +1,8 @@
-"""What the library takes from OpenTelemetry. It never imports it first: that is slow, and most programs have none."""
+"""Read the current OpenTelemetry span, and suppress tracing of internal calls.
+
+OpenTelemetry is used only if the program has already imported it, because the import is slow and most programs do not
+need it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ PATTERN: Final = "^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$"
 
 
 def is_tracing() -> bool:
-    """Whether the program has configured a provider of tracers."""
+    """Return whether the program has configured an OpenTelemetry tracer provider."""
     trace = sys.modules.get("opentelemetry.trace")
     # Another thread may be in the middle of the import.
     if trace is None or not hasattr(trace, "get_tracer_provider"):
@@ -24,7 +28,7 @@ def is_tracing() -> bool:
 
 
 def current_traceparent() -> str | None:
-    """Return the caller's span in the form of W3C Trace Context, if there is one."""
+    """Return the current span as a W3C `traceparent` string, or None if there is no span."""
     if not is_tracing():
         return None
     span = sys.modules["opentelemetry.trace"].get_current_span().get_span_context()
@@ -33,7 +37,7 @@ def current_traceparent() -> str | None:
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """Keep OpenTelemetry's instrumentation of SQLAlchemy, the drivers and HTTP from making spans in this block."""
+    """Suppress OpenTelemetry's automatic spans for SQLAlchemy, database drivers and HTTP calls in this block."""
     context = sys.modules.get("opentelemetry.context")
     if context is None or not hasattr(context, "detach"):
         yield

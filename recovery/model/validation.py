@@ -1,7 +1,8 @@
-"""The rules for everything that is handed in, checked before anything is written.
+"""Validate the values that callers pass in, before anything is written to the database.
 
-An error names the field and the limit. It never repeats the value, which may be secret. Types are exact, because a
-subclass could answer differently each time it is asked. The exceptions are a StrEnum as a name, times and durations.
+Error messages name the field and its limit, but never quote the value, which may be secret. Subclasses of the expected
+types are rejected, because they could override methods and behave differently after validation. The exceptions are
+StrEnum members used as names, datetimes and timedeltas.
 """
 
 from __future__ import annotations
@@ -27,21 +28,24 @@ JSON_BYTES_MAX: Final = 1_048_576
 JSON_DEPTH_MAX: Final = 32
 JSON_VALUES_MAX: Final = 100_000
 TIME_MAX: Final = 10**11
-"""Times are seconds since the epoch. A larger number is most likely in milliseconds."""
+"""The upper bound for times, in seconds since the epoch. A larger number is most likely in milliseconds."""
 DURATION_OF: Final = {"deadline": "expires_in", "run_at": "delay"}
-"""For each time of a message, the duration that can stand in its place."""
+"""Maps each absolute time option of a message to the relative option that can be used instead."""
 
 _NUMBER_MAX: Final = 2**1024 - 2**970
-"""The smallest integer that is infinite as a double."""
+"""The smallest integer that overflows a double."""
 _JSON_TYPES: Final = frozenset({dict, list, int, float, bool, type(None)})
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _NOT_IN_KEYS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _NOT_STORABLE: Final = re.compile(r"[\x00\ud800-\udfff]")
-"""What a text column of PostgreSQL refuses, or UTF-8 does not have."""
+"""Matches NUL, which PostgreSQL text columns reject, and surrogates, which UTF-8 cannot encode."""
 
 
 def checked_text(value: object, field: str) -> str:
-    """Return a text key (clause 2.2). Raises InvalidEnvelope."""
+    """Validate and return a text key: a string of 1 to 128 bytes without control characters (clause 2.2).
+
+    Raises InvalidEnvelope.
+    """
     if type(value) is not str and type(value := plain_name(value)) is not str:
         raise _refusal(field, "must be a str")
     if not is_text_key(value):
@@ -51,12 +55,15 @@ def checked_text(value: object, field: str) -> str:
 
 
 def plain_name(value: Any) -> Any:
-    """Return the text of a member of a StrEnum, and anything else as it is."""
+    """Convert a StrEnum member to a plain str. Return any other value unchanged."""
     return str.__str__(value) if isinstance(value, StrEnum) else value
 
 
 def is_text_key(value: object) -> TypeGuard[str]:
-    """Whether `value` is a text key. What is none can only be unknown, so looking it up finds nothing."""
+    """Return whether `value` is a text key: a string of 1 to 128 bytes without control characters.
+
+    Only text keys are stored as names, so a lookup can treat any other value as not found.
+    """
     if type(value) is not str:
         return isinstance(value, StrEnum) and is_text_key(plain_name(value))
     if not 1 <= len(value) <= KEY_BYTES_MAX:
@@ -67,7 +74,7 @@ def is_text_key(value: object) -> TypeGuard[str]:
 
 
 def checked_names(value: object, field: str) -> tuple[str, ...]:
-    """Return 1 to 32 names, each once. Raises InvalidEnvelope."""
+    """Validate a list or tuple of 1 to 32 names, and return it without duplicates. Raises InvalidEnvelope."""
     if value is DEFAULT_QUEUES:
         return DEFAULT_QUEUES
     if type(value) is not tuple and type(value) is not list:
@@ -78,7 +85,7 @@ def checked_names(value: object, field: str) -> tuple[str, ...]:
 
 
 def checked_time(value: object, field: str) -> float:
-    """Return seconds since the epoch, from a number or a datetime with a time zone. Raises InvalidEnvelope."""
+    """Convert a number or a timezone-aware datetime to seconds since the epoch. Raises InvalidEnvelope."""
     if isinstance(value, datetime):
         try:
             return datetime.__sub__(value, _EPOCH) / timedelta(seconds=1)
@@ -94,7 +101,7 @@ def checked_time(value: object, field: str) -> float:
 
 
 def checked_int(value: object, field: str, low: int, high: int, error: type[RecoveryError] = InvalidEnvelope) -> int:
-    """Return an int from `low` to `high`. Raises `error`."""
+    """Return `value` if it is an int from `low` to `high`. Otherwise raise the exception class `error`."""
     if type(value) is not int:
         raise _refusal(field, "must be an int", error=error)
     if not low <= value <= high:
@@ -105,7 +112,7 @@ def checked_int(value: object, field: str, low: int, high: int, error: type[Reco
 def checked_seconds(
     value: object, field: str, low: float, high: float, error: type[RecoveryError] = InvalidEnvelope
 ) -> float:
-    """Return a number of seconds from `low` to `high`, given as such or as a timedelta. Raises `error`."""
+    """Convert a number or a timedelta to seconds. Raise `error` unless the result is from `low` to `high`."""
     value = value if type(value) is float else as_seconds(value)
     if type(value) is not int and type(value) is not float:
         raise _refusal(field, "must be an int or a float of seconds, or a timedelta", error=error)
@@ -115,12 +122,15 @@ def checked_seconds(
 
 
 def checked_delay(value: object, field: str = "delay") -> float:
-    """Return the seconds by which a claimed task is put off: up to 366 days. Raises InvalidEnvelope."""
+    """Validate a delay of up to 366 days, and return it in seconds. Raises InvalidEnvelope."""
     return checked_seconds(value, field, 0.0, DELAY_SECONDS_MAX)
 
 
 def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool = False) -> str:
-    """Return the canonical JSON of a value that keeps clauses 2.3 and 2.4. Raises InvalidEnvelope."""
+    """Serialize a value as canonical JSON.
+
+    Raises InvalidEnvelope if it contains unsupported types, or exceeds the size or depth limits (clauses 2.3 and 2.4).
+    """
     if value is not None and _check_json(value, field, bytes_max):
         value = without_models(value, field, is_payload=is_payload)
         if _check_json(value, field, bytes_max):
@@ -130,7 +140,7 @@ def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool 
         size_bytes = len(text.encode())
     except UnicodeEncodeError:
         size_bytes = None
-    if size_bytes is None:  # Raised here, so that the error does not carry the text as its context.
+    if size_bytes is None:  # Raise outside the `except` block, so that `__context__` does not expose the text.
         raise _refusal(field, "must not contain lone surrogates")
     if size_bytes > bytes_max:
         raise _refusal(field, f"must have at most {bytes_max} bytes as JSON", bytes_max)
@@ -138,12 +148,16 @@ def encoded_json(value: object, field: str, bytes_max: int, *, is_payload: bool 
 
 
 def without_models(value: object, field: str, *, is_payload: bool = False) -> Any:
-    """Return a value in which pydantic models and dataclasses are replaced by their JSON values."""
+    """Return a copy of a value in which pydantic models and dataclasses are converted to plain JSON values."""
     return Conversion(field, JSON_VALUES_MAX, must_arrive=is_payload).plain(value, JSON_DEPTH_MAX)
 
 
 def _check_json(value: object, field: str, bytes_max: int) -> bool:
-    """Check a value level by level, or return True at the first model. What contains itself has too many levels."""
+    """Validate the types, size and depth of a JSON value, breadth first. Raises InvalidEnvelope.
+
+    Return True as soon as a pydantic model or dataclass is found, so that the caller can convert it and validate again.
+    A circular reference is caught by the limits.
+    """
     level: list[object] = [value]
     count = 0
     characters = 0
@@ -169,7 +183,7 @@ def _check_json(value: object, field: str, bytes_max: int) -> bool:
 
 
 def _checked_members(item: object, field: str) -> Iterable[object]:
-    """Check one value, and return what it contains."""
+    """Validate a single JSON value without recursing, and return its children if it is a list or a dict."""
     kind = type(item)
     if isinstance(item, dict) and kind is dict:
         if all(type(key) is str for key in item):
@@ -188,12 +202,12 @@ def _checked_members(item: object, field: str) -> Iterable[object]:
 
 
 def is_storable(text: str) -> bool:
-    """Whether both databases can store a text."""
+    """Return whether both SQLite and PostgreSQL can store a string: it has no NUL or lone surrogates."""
     return not _NOT_STORABLE.search(text)
 
 
 def checked_page_url(url: object, error: type[RecoveryError] = InvalidEnvelope) -> str:
-    """Return the address of the web page, without a slash at its end."""
+    """Validate the base URL of the web page, and return it without a trailing slash."""
     origin = str(url).strip().removesuffix("/")
     if not re.fullmatch(r"https?://([A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])(:[0-9]{1,5})?", origin):
         raise _refusal("page_url", "must look like https://queue.example, without a path or a token", error=error)
@@ -201,7 +215,7 @@ def checked_page_url(url: object, error: type[RecoveryError] = InvalidEnvelope) 
 
 
 def checked_comment(comment: object) -> str | None:
-    """Return the comment on an answer, or None if it is empty. Raises InvalidEnvelope."""
+    """Validate and strip the comment on an answer. Return None if it is empty. Raises InvalidEnvelope."""
     if comment is None:
         return None
     if type(comment) is not str or _NOT_STORABLE.search(comment):
@@ -212,15 +226,16 @@ def checked_comment(comment: object) -> str | None:
 
 
 def safe_text(value: object, bytes_max: int = REASON_BYTES_MAX) -> str:
-    r"""Return a reason or error text that both databases can store (clause 5.7). Never refuses a value.
+    r"""Convert any value to a string of up to `bytes_max` bytes that both databases can store (clause 5.7).
 
-    A NUL becomes `\x00` and a lone surrogate `\udc80`, as text. What `str()` cannot print becomes `<unprintable Name>`.
+    This never raises. NUL and lone surrogates are replaced with escape sequences such as `\x00` and `\udc80`. If
+    `str()` fails, the result is `<unprintable ClassName>`.
     """
     try:
         text = str.__getitem__(value if isinstance(value, str) else str(value), slice(bytes_max))
     except Exception:  # noqa: BLE001 - any object may be a reason, and its __str__ may raise anything
         text = f"<unprintable {type(value).__name__}>"
-    text = _NOT_STORABLE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    text = _NOT_STORABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
     return text.encode()[:bytes_max].decode(errors="ignore")
 
 

@@ -1,4 +1,4 @@
-"""How much work arrives and ends, and how long it takes."""
+"""The types for workload statistics: queue throughput, slot usage and the run times of task functions."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ class QueueFlow:
 
 @dataclass(frozen=True, slots=True)
 class FunctionStats:
-    """The tasks of a task function that ended in the last hour. `failed` includes expired tasks.
+    """Statistics for the tasks of one task function that ended in the last hour. `failed` includes expired tasks.
 
-    The run times are those of the last run of each done task. `is_estimate` marks figures that come from a sample.
+    The run times measure the last run of each done task. `is_estimate` is True if the figures come from a sample.
     """
 
     function: str
@@ -41,9 +41,10 @@ class FunctionStats:
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """The flow of each active queue, and the task functions, those with the most failures and tasks first.
+    """Recent statistics for each active queue and each task function.
 
-    `deleted_early` names the queues in which `keep` has deleted tasks. Counts of done tasks leave those out.
+    `functions` is sorted by the number of failed and then of done tasks, highest first. `deleted_early` lists the
+    queues in which the `keep` option has deleted tasks. The counts of done tasks exclude the deleted ones.
     """
 
     as_of: float
@@ -53,12 +54,15 @@ class Workload:
 
 
 def deleted_early_note(queues: Iterable[str]) -> str:
-    """Return the sentence that stands beside counts which miss the tasks that `keep` has deleted."""
+    """Return a footnote explaining that the counts exclude tasks that the `keep` option has deleted."""
     return f"Counts leave out the done tasks that keep has deleted in {', '.join(map(repr, queues))}."
 
 
 def slots_of(queue: str, workers: Iterable[WorkerStatus]) -> WorkerSlots | None:
-    """Add up the slots that may run the tasks of a queue. Return None if there are none, or not all are reported."""
+    """Sum the total and busy slots of the live workers that serve a queue.
+
+    Return None if no live worker serves the queue, or if one of them does not report its slots.
+    """
     serving = [worker for worker in workers if worker.is_alive and queue in worker.queues]
     groups = [slots for worker in serving for slots in worker.slots if queue in slots.queues]
     if not serving or not all(worker.slots for worker in serving):
@@ -67,5 +71,5 @@ def slots_of(queue: str, workers: Iterable[WorkerStatus]) -> WorkerSlots | None:
 
 
 def busy_text(slots: WorkerSlots) -> str:
-    """Say how many of the slots are busy."""
+    """Format slot usage for display, such as `3 of 8 slots are busy`."""
     return f"{slots.busy} of {slots.count} slots are busy"

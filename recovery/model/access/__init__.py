@@ -1,1 +1,1 @@
-"""Rates, webhooks and their signatures."""
+"""Rate limits, webhooks and webhook signing secrets."""

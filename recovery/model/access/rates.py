@@ -1,4 +1,4 @@
-"""How many messages a token or a webhook may send."""
+"""Parse and normalize rate limits, such as `600/minute`, for tokens, webhooks and queues."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _RATE: Final = re.compile(rf"(?i)({NUMBER}) *(?:/| (?:per|every|an?) ) *([0-9a-z
 
 
 class Rate(NamedTuple):
-    """So many messages in so many seconds."""
+    """A rate limit that allows `messages` messages in each period of `seconds` seconds."""
 
     messages: int
     seconds: int
 
 
 def parse_rate(text: object) -> Rate:
-    """Return the rate of a text such as `600/minute`, `10/s` or `100 per 5 minutes`. Raises InvalidEnvelope."""
+    """Parse a rate limit such as `600/minute`, `10/s` or `100 per 5 minutes`. Raises InvalidEnvelope."""
     if type(text) is not str or len(text) > CHARACTERS_MAX:
         raise _refusal(USAGE)
     return _parsed(text)
@@ -37,7 +37,7 @@ def _parsed(text: str) -> Rate:
     seconds = match and exact_span(match[2] if match[2][0].isdigit() else f"1{match[2]}")
     if not (match and seconds and (per_second := Fraction(match[1]) / seconds)):
         raise _refusal(f"{USAGE} For minutes, write m or min, and not M." if match and "M" in match[2] else USAGE)
-    # Earlier releases read only a whole number for one of these periods. The one that was written comes first.
+    # Earlier releases can parse only a whole number per standard period. Prefer the period that the user wrote.
     for period in sorted(PERIOD_SECONDS.values(), key=lambda period: period != seconds):
         if (count := per_second * period).denominator == 1:
             if count > COUNT_MAX:
@@ -51,7 +51,10 @@ def _refusal(sentence: str) -> InvalidEnvelope:
 
 
 def checked_rate(text: str | None) -> str | None:
-    """Return a rate in the spelling that every release reads, or None for no limit. Raises InvalidEnvelope."""
+    """Normalize a rate limit to the form `600/minute`, which every release can parse. Raises InvalidEnvelope.
+
+    None means no limit, and is returned unchanged.
+    """
     if text is None:
         return None
     count, seconds = parse_rate(text)

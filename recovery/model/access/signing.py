@@ -1,4 +1,4 @@
-"""The secrets that sign webhooks."""
+"""Generate, validate and decode the secrets with which webhook deliveries are signed."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ KEY_BYTES_MIN: Final = 24
 
 
 def new_secret() -> str:
-    """Return a random secret in the format of Standard Webhooks, which GitHub takes too."""
+    """Generate a random secret in the Standard Webhooks format. GitHub also accepts this format."""
     return PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
 
 
 def checked_secret(secret: object, *, is_standard: bool) -> str:
-    """Return a secret that can sign. Raises InvalidEnvelope."""
+    """Validate and return a webhook signing secret. Raises InvalidEnvelope."""
     if type(secret) is not str or not 1 <= len(secret) <= CHARACTERS_MAX or not secret.isprintable():
         sentence = f"secret must be one line of 1 to {CHARACTERS_MAX} characters."
         raise InvalidEnvelope(sentence, field="secret", limit=CHARACTERS_MAX)
@@ -34,7 +34,7 @@ def checked_secret(secret: object, *, is_standard: bool) -> str:
 
 
 def standard_key(secret: str) -> bytes:
-    """Return the key in a secret of Standard Webhooks. It is empty if the secret is not base64."""
+    """Decode a Standard Webhooks secret into its signing key. Return empty bytes if it is not valid base64."""
     text = secret.removeprefix(PREFIX)
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)

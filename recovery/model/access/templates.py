@@ -1,4 +1,4 @@
-"""The templates that a webhook fills with fields of a body, such as `#{issue.number} {issue.title}`."""
+"""Expand templates such as `#{issue.number} {issue.title}` with fields from the body of a webhook delivery."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PART: Final = re.compile(r"\{\{|\}\}|\{(?P<path>[^\s{}.]+(?:\.[^\s{}.]+)*)\}")
 
 
 def checked_template(template: object, option: str = "title") -> str:
-    """Return a template whose braces are all in order. Raises InvalidEnvelope."""
+    """Validate and return a template. Raises InvalidEnvelope if a brace is neither escaped nor part of a field."""
     text: str = TITLE.check(template, option)
     if re.search("[{}]", PART.sub("", text)):
         rule = "Name a field of the body like {issue.title}, without spaces, and write {{ or }} for a brace."
@@ -24,7 +24,10 @@ def checked_template(template: object, option: str = "title") -> str:
 
 
 def checked_key_template(template: object, option: str) -> str:
-    """Return a template from which some body can make a text key. Raises InvalidEnvelope."""
+    """Validate and return a template for a task key or an event name.
+
+    Raises InvalidEnvelope if the template is malformed, or too long for a key even with the shortest field values.
+    """
     text = checked_template(template, option)
     if not is_text_key(_filled(text, lambda _: "0")):
         sentence = (
@@ -35,7 +38,10 @@ def checked_key_template(template: object, option: str) -> str:
 
 
 def title_of(template: str | None, body: Any) -> str | None:
-    """Return the title of a delivery, or None if its body has none of the fields. No body is refused for its title."""
+    """Expand a title template with a delivery's body. Return None if the body has none of the template's fields.
+
+    This never raises, so that a delivery is never rejected because of its title.
+    """
     if template is None:
         return None
     texts = {part["path"]: as_title(_text_at(body, part["path"])) for part in PART.finditer(template) if part["path"]}
@@ -45,9 +51,10 @@ def title_of(template: str | None, body: Any) -> str | None:
 
 
 def text_key_of(template: str, body: Any, option: str) -> str:
-    """Return the text key that a body gives. Raises InvalidEnvelope, which repeats nothing of the body.
+    """Expand the template for a task key or an event name with a delivery's body.
 
-    Nothing is left out, cut or tidied: two different things would then get the same key.
+    Raises InvalidEnvelope, without quoting the body, if a field is missing or the result is not a valid key. The result
+    is never truncated or cleaned up, because unrelated deliveries could then get the same key.
     """
 
     def required_text(path: str) -> str:
@@ -71,7 +78,10 @@ def _filled(template: str, text_of: Callable[[str], str]) -> str:
 
 
 def _text_at(value: Any, path: str) -> str:
-    """Return the text, number or truth value at a dotted path, in which a number picks from a list."""
+    """Return the string, number or boolean at a dotted path as text, or an empty string if there is none.
+
+    A numeric path segment indexes into a list.
+    """
     for name in path.split("."):
         if isinstance(value, list) and name.isdecimal() and int(name) < len(value):
             value = value[int(name)]

@@ -1,4 +1,4 @@
-"""A webhook, the events that it takes, and the payloads that it makes of them."""
+"""Define and validate webhooks, filter their events, and build message payloads from their deliveries."""
 
 from __future__ import annotations
 
@@ -69,18 +69,21 @@ class Webhook:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """What a signed delivery says. `body` is all of it. Deliveries with the same `digest` are duplicates."""
+    """A webhook delivery that was verified and parsed.
+
+    `body` is the complete request body. Deliveries with the same `digest` are duplicates.
+    """
 
     delivery_id: str
     name: str | None
     body: Any = field(repr=False)
     digest: str
     fields: Sequence[str]
-    """The parts of the body that the payload keeps. Without any, it keeps all."""
+    """The dotted paths of the body fields to keep in the payload. If empty, the whole body is kept."""
 
 
 def checked_webhook(webhook: Webhook) -> Webhook:
-    """Return a webhook that can be stored. Raises InvalidEnvelope."""
+    """Validate a webhook, and return a normalized copy to store. Raises InvalidEnvelope."""
     if not NAME.fullmatch(checked_text(webhook.name, "name")):
         rule = "up to 60 letters, digits, dots, dashes and underscores, and begin with a letter or a digit"
         raise InvalidEnvelope(f"name becomes part of a URL, so it must have {rule}.", field="name", limit=60)
@@ -105,30 +108,42 @@ def checked_webhook(webhook: Webhook) -> Webhook:
             raise InvalidEnvelope(STRIPE_SECRET, field="secret")
     limits = {name: OPTIONS[name].rule.check(value, name) for name, value in limits_of(webhook).items()}
     return replace(
-        webhook, events=_dotted(webhook.events, "events"), fields=_dotted(webhook.fields, "fields"), **limits
+        webhook,
+        events=_checked_dotted_names(webhook.events, "events"),
+        fields=_checked_dotted_names(webhook.fields, "fields"),
+        **limits,
     )
 
 
 def default_secret(kind: str, replaced: Webhook | None) -> str | None:
-    """Return the secret for a webhook that was given none. Raises InvalidEnvelope if only its sender can make one."""
+    """Return the secret for a webhook that is saved without one: the replaced webhook's secret, or a new one.
+
+    Only Stripe can issue Stripe secrets, so a Stripe webhook raises InvalidEnvelope unless it replaces another one.
+    """
     if kind == STRIPE and (replaced is None or replaced.kind != STRIPE):
         raise InvalidEnvelope(STRIPE_SECRET, field="secret")
     return new_secret() if replaced is None else replaced.secret
 
 
 def limits_of(webhook: Webhook) -> dict[str, Any]:
-    """Return the options that limit each of its tasks, as far as it sets them."""
+    """Return the webhook's `budget_usd` and `expires_in` options for its tasks, omitting any that are not set."""
     return {name: value for name in LIMITS if (value := getattr(webhook, name)) is not None}
 
 
 def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Return the options of a delivery's task. Raises InvalidEnvelope if its body gives no key."""
+    """Return the message options for the task that a delivery creates.
+
+    Raises InvalidEnvelope if the webhook's key template cannot be expanded with the delivery's body.
+    """
     key = None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
     return limits_of(webhook) | {"title": title_of(webhook.title, event.body), "key": key}
 
 
-def _dotted(names: Sequence[str], option: str) -> tuple[str, ...]:
-    """Refuse what looks like a list or a pattern: it would match nothing, and deliveries would be lost in silence."""
+def _checked_dotted_names(names: Sequence[str], option: str) -> tuple[str, ...]:
+    """Validate a list of dotted names, such as `issues.opened`, and return it as a tuple.
+
+    Commas, spaces and wildcards are rejected. Such a name would match nothing, so deliveries would be silently lost.
+    """
     checked = checked_names(names, option) if names else ()
     if not all(re.fullmatch(r"[^\s,*]+", part) for name in checked for part in name.split(".")):
         rule = "one name each, with dots between its parts, and without commas, spaces or wildcards"
@@ -137,12 +152,15 @@ def _dotted(names: Sequence[str], option: str) -> tuple[str, ...]:
 
 
 def takes_event(webhook: Webhook, name: str | None) -> bool:
-    """Whether an event passes the filter: `issues` stands for `issues.opened` too."""
+    """Return whether an event name passes the webhook's event filter. `issues` also matches `issues.opened`."""
     return not webhook.events or any(f"{name or ''}.".startswith(f"{wanted}.") for wanted in webhook.events)
 
 
 def only_fields(value: Any, paths: Sequence[str]) -> Any:
-    """Return the parts of a value that dotted paths name, or all of it without any. A path goes through lists."""
+    """Filter a JSON value down to the fields that the dotted `paths` select. Without paths, return the whole value.
+
+    If a path reaches a list, the rest of the path applies to each item.
+    """
     if not paths or "" in paths:
         return value
     if isinstance(value, list):
@@ -157,6 +175,9 @@ def only_fields(value: Any, paths: Sequence[str]) -> Any:
 
 
 def payload_of(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Return a delivery's payload. The body has a field of its own, so that it cannot pose as the operator's prompt."""
+    """Build the message payload for a webhook delivery.
+
+    The body is nested under its own key, so that the sender cannot inject a `prompt` in place of the operator's.
+    """
     body = only_fields(event.body, event.fields)
     return {"event": event.name, "body": body} | ({"prompt": webhook.prompt} if webhook.prompt else {})

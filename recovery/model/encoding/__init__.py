@@ -1,1 +1,1 @@
-"""Values as canonical JSON, and the ids that are made from it."""
+"""Convert Python values to and from canonical JSON, and derive ids and fingerprints from that JSON."""

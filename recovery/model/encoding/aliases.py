@@ -1,4 +1,8 @@
-"""pydantic can write a field under one name, and read it under another. Payloads have the name that it writes."""
+"""Translate between the serialization aliases and the validation aliases of pydantic fields.
+
+pydantic can serialize a field under one name and expect another when it validates. Payloads use the serialization name,
+so their keys must be renamed before validation.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +21,23 @@ class _Field(NamedTuple):
 
 
 def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
-    """Whether a type contains a field that is not read under the name under which it is written."""
+    """Return whether a type has a field, at any depth, whose serialized name is not accepted during validation."""
     seen = set() if seen is None else seen
     if get_origin(kind) is not None or not isinstance(kind, type):
         return any(has_aliases(argument, seen) for argument in get_args(kind))
     if kind in seen:
         return False
     seen.add(kind)
-    return any(one.output_name not in one.input_names or has_aliases(one.annotation, seen) for one in _fields(kind))
+    return any(
+        field.output_name not in field.input_names or has_aliases(field.annotation, seen) for field in _fields(kind)
+    )
 
 
 def with_input_names(value: Any, kind: Any) -> Any:
-    """Return a JSON value with its keys as the type reads them. A key that it reads already comes first."""
+    """Return a copy of a JSON value with its keys renamed to the names that the type `kind` accepts as input.
+
+    If the value already has an accepted key for a field, that key takes precedence.
+    """
     origin = get_origin(kind)
     arguments = get_args(kind)
     if not isinstance(value, dict | list):
@@ -36,7 +45,7 @@ def with_input_names(value: Any, kind: Any) -> Any:
     if origin is Annotated:
         return with_input_names(value, arguments[0])
     if origin in (Union, UnionType):
-        return with_input_names(value, max(arguments, key=lambda member: _likeness(value, member)))
+        return with_input_names(value, max(arguments, key=lambda member: _match_score(value, member)))
     if isinstance(value, list) and arguments:
         kinds = arguments if origin is tuple and len(arguments) == len(value) and ... not in arguments else None
         return [with_input_names(item, arguments[0] if kinds is None else kinds[at]) for at, item in enumerate(value)]
@@ -46,8 +55,8 @@ def with_input_names(value: Any, kind: Any) -> Any:
 
 
 def attribute_names(kind: type) -> dict[str, str]:
-    """Return the attribute for each key under which a field of a class is written or read."""
-    return {key: one.name for one in _fields(kind) for key in (one.output_name, *one.input_names)}
+    """Map each input and output name of a class's fields to the field's attribute name."""
+    return {key: field.name for field in _fields(kind) for key in (field.output_name, *field.input_names)}
 
 
 def _renamed(value: Any, kind: type) -> Any:
@@ -56,26 +65,29 @@ def _renamed(value: Any, kind: type) -> Any:
     if not isinstance(value, dict):
         return value
     renamed = dict(value)
-    taken = {name for one in _fields(kind) for name in one.input_names}
-    for one in _fields(kind):
-        name = next((name for name in one.input_names if name in value), None)
-        if name is None and one.input_names and one.output_name in value and one.output_name not in taken:
-            name = one.input_names[0]
-            renamed[name] = renamed.pop(one.output_name)
+    taken = {name for field in _fields(kind) for name in field.input_names}
+    for field in _fields(kind):
+        name = next((name for name in field.input_names if name in value), None)
+        if name is None and field.input_names and field.output_name in value and field.output_name not in taken:
+            name = field.input_names[0]
+            renamed[name] = renamed.pop(field.output_name)
         if name is not None:
-            renamed[name] = with_input_names(renamed[name], one.annotation)
+            renamed[name] = with_input_names(renamed[name], field.annotation)
     return renamed
 
 
-def _likeness(value: Any, kind: Any) -> int:
-    """How well a member of a union fits: by the keys that it writes, and by those with a fixed value."""
+def _match_score(value: Any, kind: Any) -> int:
+    """Score how well a JSON value matches one member type of a union. A higher score is a better match.
+
+    The score counts the type's fields that are present in the value, and the `Literal` fields whose values match.
+    """
     origin = get_origin(kind)
     if origin is Annotated:
-        return _likeness(value, get_args(kind)[0])
+        return _match_score(value, get_args(kind)[0])
     if origin is not None or not isinstance(value, dict) or not isinstance(kind, type):
         return int(origin is not None)
-    present = [one for one in _fields(kind) if one.output_name in value]
-    return 2 * len(present) + sum(2 * (value[one.output_name] in get_args(one.annotation)) for one in present)
+    present = [field for field in _fields(kind) if field.output_name in value]
+    return 2 * len(present) + sum(2 * (value[field.output_name] in get_args(field.annotation)) for field in present)
 
 
 @lru_cache(maxsize=1_024)

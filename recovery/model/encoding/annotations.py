@@ -1,4 +1,7 @@
-"""How a JSON value becomes what an annotation names. pydantic is imported only for a type that JSON does not have."""
+"""Validate JSON values against type annotations, and convert them to the annotated types.
+
+pydantic is imported only if an annotation is not a plain JSON type.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +35,14 @@ _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
 
 
 class MismatchError(Exception):
-    """A value does not fit its annotation. `fields` may be printed, but `details` can quote the value.
+    """Raised when a value does not match its type annotation.
 
-    `location` has the indexes and keys that lead to the first misfit, and `rule` is pydantic's name for its fault.
+    `fields` names the invalid fields, and is safe to log. `details` is not, because it can quote the value. `location`
+    is the path of indexes and keys to the first invalid part, and `rule` is pydantic's error type for that part.
     """
 
     is_unknown_part = False
-    """Whether the only faults are fields or enum members that the type does not have."""
+    """True if all the validation errors are about fields or enum members that the type does not define."""
 
     def __init__(self, fields: str, details: str, location: tuple[int | str, ...] = (), rule: str = "") -> None:
         super().__init__(fields)
@@ -49,7 +53,10 @@ class MismatchError(Exception):
 
 
 class Reader:
-    """Converts JSON values to one type. Raises Misconfigured for a type that cannot come from JSON."""
+    """Validates JSON values and converts them to one annotated type.
+
+    The constructor raises Misconfigured if the type cannot be parsed from JSON.
+    """
 
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation
@@ -57,9 +64,9 @@ class Reader:
         self._has_aliases = has_aliases(annotation)
 
     def read(self, value: Any) -> Any:
-        """Return a JSON value as the type. Raises MismatchError."""
+        """Validate a JSON value, and convert it to the annotated type. Raises MismatchError."""
         if self._adapter is None:
-            if (location := _misfit(value, self.annotation)) is not None:
+            if (location := _mismatch_location(value, self.annotation)) is not None:
                 raise MismatchError("", f"must be {type_name(self.annotation)}", location)
             return value
         import pydantic
@@ -67,10 +74,10 @@ class Reader:
         if self._has_aliases:
             value = with_input_names(value, self.annotation)
         try:
-            return self._adapter.validate_json(canonical_json(value))  # Strict models take dates only from JSON.
+            return self._adapter.validate_json(canonical_json(value))  # Strict models parse dates only from JSON.
         except pydantic.ValidationError as error:
             problems = error.errors(include_input=False)[:PROBLEMS_MAX]
-        # Deeper names can be keys of the payload, and messages can quote it.
+        # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.
         names = dict.fromkeys(str(problem["loc"][0]) for problem in problems if problem["loc"])
         details = (f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}".removeprefix(": ") for problem in problems)
         mismatch = MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
@@ -78,7 +85,10 @@ class Reader:
         raise mismatch
 
     def dump(self, value: Any) -> Any:
-        """Return the JSON form of what only pydantic can write, such as bytes. Anything else stays as it is."""
+        """Serialize a value with pydantic, which also supports types such as bytes.
+
+        If that fails, return the value unchanged.
+        """
         try:
             return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)  # type: ignore[union-attr]
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
@@ -86,7 +96,7 @@ class Reader:
 
 
 def own_form(value: Any) -> Any:
-    """Return the JSON form from which the class of a value reads it back equal. Without one, return the value."""
+    """Serialize a value with pydantic, based on its class. Return it unchanged if it would not survive a round trip."""
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]
         plain = value if reader is None else reader.dump(value)
@@ -96,10 +106,13 @@ def own_form(value: Any) -> Any:
 
 
 def lost_field(model: Any, plain: Any) -> str | None:
-    """Name the field of a model that would not come back equal from its JSON form, if there is one."""
+    """Describe the part of a model that would not survive a JSON round trip, or return None if all of it would.
+
+    The result is a phrase for an error message, such as `its field price`.
+    """
     try:
         canonical_json(plain).encode()
-    except (TypeError, ValueError, RecursionError):  # The check of clause 2.3 says what is wrong.
+    except (TypeError, ValueError, RecursionError):  # JSON validation reports this later (clause 2.3).
         return None
     if (reader := _reader_of(type(model))) is None:  # type: ignore[arg-type]
         return None
@@ -116,7 +129,10 @@ def lost_field(model: Any, plain: Any) -> str | None:
 
 @lru_cache(maxsize=1_024)
 def _reader_of(kind: type) -> Reader | None:
-    """Without a reader, no handler can name the type: it gets a dict."""
+    """Return a cached `Reader` for a class, or None if the class cannot be parsed from JSON.
+
+    A handler cannot use such a class as an annotation, so it receives the value as a dict.
+    """
     try:
         return Reader(kind)
     except Misconfigured:
@@ -124,7 +140,10 @@ def _reader_of(kind: type) -> Reader | None:
 
 
 def evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
-    """Evaluate one annotation of a function: the others may name types that only a type checker imports."""
+    """Evaluate a single annotation of a function. Raises Misconfigured if it refers to an unknown name.
+
+    Annotations are evaluated one at a time, because the others may use types imported only under `TYPE_CHECKING`.
+    """
     if annotation is inspect.Parameter.empty:
         return Any
     function = inspect.unwrap(getattr(function, "func", function))
@@ -167,7 +186,7 @@ def _keys_as_parameters(annotation: Any) -> list[inspect.Parameter]:
             kind = variables.get(kind, Any)
         elif get_origin(kind) and getattr(kind, "__parameters__", ()):
             kind = kind[tuple(variables.get(variable, Any) for variable in kind.__parameters__)]
-        # With postponed annotations, `__required_keys__` overlooks the qualifiers.
+        # With postponed annotations, `__required_keys__` ignores `Required` and `NotRequired`.
         is_required = "Required" in qualifiers or (name in required_keys and "NotRequired" not in qualifiers)
         default = inspect.Parameter.empty if is_required else ...
         parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind))
@@ -175,7 +194,7 @@ def _keys_as_parameters(annotation: Any) -> list[inspect.Parameter]:
 
 
 def _without_qualifiers(hint: Any) -> tuple[Any, set[str]]:
-    """Split the annotation of a TypedDict's key into its type, and names such as `NotRequired`."""
+    """Split the annotation of a TypedDict key into its type and the names of its qualifiers, such as `NotRequired`."""
     if (form := _form_name(hint)) not in ("Required", "NotRequired", "ReadOnly", "Annotated"):
         return hint, set()
     inner, *metadata = get_args(hint)
@@ -184,12 +203,12 @@ def _without_qualifiers(hint: Any) -> tuple[Any, set[str]]:
 
 
 def _form_name(annotation: Any) -> str:
-    """Return `Unpack` for `Unpack[…]`, for example, whether it comes from typing or from typing_extensions."""
+    """Return the name of an annotation's origin, such as `Unpack`, whether it is from typing or typing_extensions."""
     return getattr(get_origin(annotation), "__name__", "")
 
 
 def type_name(annotation: Any) -> str:
-    """Return a type as its author has written it, more or less."""
+    """Format a type annotation for an error message, without module prefixes."""
     return annotation.__name__ if isinstance(annotation, type) else re.sub(r"[\w.<>]+\.", "", str(annotation))
 
 
@@ -205,8 +224,8 @@ def _is_json_type(kind: Any) -> bool:
     return origin in (Any, object, *_SCALARS)
 
 
-def _misfit(value: Any, kind: Any) -> tuple[int | str, ...] | None:
-    """Return the indexes and keys that lead to the first value that does not fit, or None if all do."""
+def _mismatch_location(value: Any, kind: Any) -> tuple[int | str, ...] | None:
+    """Return the path of indexes and keys to the first part of `value` that does not match `kind`, or None."""
     origin = get_origin(kind) or kind
     arguments = get_args(kind)
     if origin is Literal:
@@ -214,13 +233,13 @@ def _misfit(value: Any, kind: Any) -> tuple[int | str, ...] | None:
     if origin in (Union, UnionType):
         deepest: tuple[int | str, ...] = ()
         for member in arguments:
-            if (location := _misfit(value, member)) is None:
+            if (location := _mismatch_location(value, member)) is None:
                 return None
             deepest = max(deepest, location, key=len)
         return deepest
     if origin in (list, dict) and type(value) is origin:
         items = value.items() if isinstance(value, dict) else enumerate(value)
-        misfits = ((key, *rest) for key, item in items if (rest := _misfit(item, arguments[-1])) is not None)
+        misfits = ((key, *rest) for key, item in items if (rest := _mismatch_location(item, arguments[-1])) is not None)
         return next(misfits, None) if arguments else None
     return None if origin in (Any, object) or isinstance(value, _SCALARS.get(origin, ())) else ()
 
@@ -244,10 +263,11 @@ def _new_adapter(annotation: Any) -> Any:
 
 
 def _adapter_with_dates(annotation: Any) -> Any:
-    """Return an adapter for a type whose dates pydantic does not recognise, or None if that is not the trouble.
+    """Build a pydantic adapter for a type with date fields while freezegun is in use.
 
-    freezegun replaces the classes in the module datetime. pydantic then knows either those or the real ones, and an
-    annotation may have the others. It takes them for arbitrary types, whose schemas are replaced here.
+    freezegun replaces the classes in the `datetime` module. pydantic then recognizes either the real or the fake
+    classes, and treats the others as arbitrary types. This function replaces the schemas of those types with date
+    schemas. It returns None if the type has no such fields, or is unsupported for another reason.
     """
     import pydantic
     from pydantic_core import SchemaSerializer, SchemaValidator
@@ -262,7 +282,7 @@ def _adapter_with_dates(annotation: Any) -> Any:
             return {"type": "datetime" if issubclass(schema["cls"], datetime) else "date"}
         return {key: with_dates(member) for key, member in schema.items()}
 
-    try:  # By itself, a dataclass takes no config. In a list, it does.
+    try:  # pydantic rejects `config` for a bare dataclass, but accepts it for a list of dataclasses.
         listed: Any = list[_for_pydantic(annotation)]  # type: ignore[misc]
         schema = with_dates(pydantic.TypeAdapter(listed, config={"arbitrary_types_allowed": True}).core_schema)
     except (pydantic.PydanticUserError, NameError):
@@ -277,7 +297,10 @@ def _adapter_with_dates(annotation: Any) -> Any:
 
 
 def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
-    """Before Python 3.12, pydantic takes a TypedDict only from typing_extensions."""
+    """Replace each `typing.TypedDict` in an annotation with an equivalent from typing_extensions.
+
+    Before Python 3.12, pydantic accepts only the typing_extensions version.
+    """
     if sys.version_info >= (3, 12) or kind in inside:
         return kind
     if is_typeddict(kind):
@@ -296,7 +319,10 @@ def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Like `inspect.signature`, which from Python 3.14 fails for a type that only a type checker imports."""
+    """Return a function's signature, even if its annotations use types imported only under `TYPE_CHECKING`.
+
+    From Python 3.14, a plain `inspect.signature` call fails for such annotations.
+    """
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 

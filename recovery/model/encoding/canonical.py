@@ -1,6 +1,6 @@
-"""Canonical JSON, and the ids and fingerprints that are made from it.
+"""Serialize values as canonical JSON, and derive task ids, reply ids and fingerprints from it.
 
-Stored ids depend on every byte that is written here. Nothing in this module may change without a new version.
+Stored ids depend on the exact output of this module. Any change to that output needs a new format version.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ REPLY_PREFIX: Final = "reply:"
 NOTICE_PREFIX: Final = "question:"
 RETRY_PREFIX: Final = "recovery:retry:"
 OWN_ID_AT: Final = len(RETRY_PREFIX) + 65
-"""Where the sender's own id begins in the stored message id of a retry: after a task id and a colon."""
+"""The offset of the original message id within a retry's message id, `recovery:retry:TASK_ID:ORIGINAL_ID`."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
 
 
 def canonical_json(value: object) -> str:
-    """Return the canonical JSON of a value (clause 2.9). Its numbers must be finite."""
+    """Serialize a value as canonical JSON (clause 2.9). All numbers in the value must be finite."""
     if type(value) is str:
-        return json.encoder.encode_basestring(value)  # What `encode` calls in the end.
+        return json.encoder.encode_basestring(value)  # Fast path: `encode` would call this anyway.
     if value is None:
         return "null"
     # `encode` takes ten times as long for a number.
@@ -35,27 +35,27 @@ def content_hash(text: str) -> str:
 
 
 def task_id(sender: str, message_id: str) -> str:
-    """Return the id of the task that this message asks for."""
+    """Derive a task id by hashing the message's sender and message id."""
     return content_hash(f"[{canonical_json(sender)},{canonical_json(message_id)}]")
 
 
 def retry_id(sender: str, task_id_before: str) -> str:
-    """Return the id of the task that retries another one."""
+    """Derive the task id for the retry of the task `task_id_before`."""
     return task_id(sender, RETRY_PREFIX + task_id_before)
 
 
 def retry_message_id(task_id_before: str, message_id: str) -> str:
-    """Return what is stored as the message id of a retry: the task before it, and the sender's own id."""
+    """Build a retry's message id, which contains the id of the retried task and the sender's original message id."""
     return f"{RETRY_PREFIX}{task_id_before}:{own_message_id(message_id)}"
 
 
 def own_message_id(message_id: str) -> str:
-    """Return the sender's own id of a stored message, also for a retry."""
+    """Return the sender's original message id, removing the prefix that a retry adds."""
     return message_id[OWN_ID_AT:] if message_id.startswith(RETRY_PREFIX) else message_id
 
 
 def retried_task_id(message_id: str) -> str | None:
-    """Return the id of the task that a stored message runs again, or None if it is no retry."""
+    """Extract the id of the retried task from a retry's message id. Return None if the message is not a retry."""
     return message_id[len(RETRY_PREFIX) : OWN_ID_AT - 1] if message_id.startswith(RETRY_PREFIX) else None
 
 
@@ -65,9 +65,9 @@ def reply_id(task_id: str) -> str:
 
 
 def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
-    """Return what tells a duplicate from another message under the same id (clause 2.11).
+    """Hash a message's content, to distinguish a duplicate from a different message with the same id (clause 2.11).
 
-    `payload` is canonical JSON already; `fields` are the other fields.
+    `payload` must already be canonical JSON. `fields` are the other message fields to include in the hash.
     """
     members = {name: canonical_json(value) for name, value in fields.items()} | {"payload": payload}
     text = ",".join(f'"{name}":{members[name]}' for name in sorted(members))
@@ -75,9 +75,10 @@ def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
 
 
 def reply_payload(task_id: str, state: str, result: str, **chain: str | None) -> str:
-    """Return the payload of a reply (clauses 7.1 and 7.4).
+    """Build the payload of a reply as canonical JSON (clauses 7.1 and 7.4).
 
-    `result` is canonical JSON: the result, or the reason as a string. `chain` has the task ids `retry_of` and `root`.
+    `result` is the canonical JSON of the task's result, or of the reason why it has none. `chain` takes the optional
+    task ids `retry_of` and `root`.
     """
     others = "".join(f'"{name}":"{chain[name]}",' for name in sorted(chain) if chain[name] is not None)
     return f'{{"kind":"result","result":{result},{others}"status":"{state}","task_id":"{task_id}"}}'

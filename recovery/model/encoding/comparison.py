@@ -1,4 +1,4 @@
-"""What has changed between a value that is sent and the one that arrives."""
+"""Compare a value with the result of its JSON round trip, to detect changes between sender and worker."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 ANY_KEY: Final = "[...]"
-"""Stands in a path for a key, which may be secret."""
+"""The placeholder for a dict key in a path. The real key is hidden, because it may be secret."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """What a value can lose and still be equal, with the remedy."""
+    """The kinds of information that a value can lose in a JSON round trip while still comparing equal.
+
+    Each member's value is the text of the warning, including the remedy.
+    """
 
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
     ENUM = "arrives as the value of its enum. Annotate it with the enum, or send its .value"
@@ -23,7 +26,10 @@ class Loss(Enum):
 
 
 class Change(NamedTuple):
-    """A value at a path such as `.lines[2].price`. Without a `loss`, it does not arrive equal."""
+    """A difference between the sent and the received value, at a path such as `.lines[2].price`.
+
+    If `loss` is None, the values are unequal. Otherwise they compare equal, but some information was lost.
+    """
 
     path: str
     sent: Any
@@ -32,15 +38,15 @@ class Change(NamedTuple):
 
 
 def changes(sent: Any, arrived: Any) -> Iterator[Change]:
-    """Yield the innermost values that do not arrive as they were sent."""
+    """Compare the sent and the received value recursively, and yield a `Change` for each innermost difference."""
     if sent is arrived:
         return
     if (members := _members(sent, arrived)) is not None:
-        if isinstance(sent, OrderedDict) and list(map(_identity, sent)) != list(map(_identity, arrived)):
+        if isinstance(sent, OrderedDict) and list(map(_comparison_key, sent)) != list(map(_comparison_key, arrived)):
             yield Change("", sent, arrived, Loss.ORDER)
         for step, *pair in members:
             yield from (change._replace(path=step + change.path) for change in changes(*pair))
-    elif (sent == arrived) is not True and not (_is_aware(sent) and _identity(sent) == _identity(arrived)):
+    elif (sent == arrived) is not True and not (_is_aware(sent) and _comparison_key(sent) == _comparison_key(arrived)):
         yield Change("", sent, arrived)
     elif isinstance(sent, Enum) and not isinstance(arrived, Enum):
         yield Change("", sent, arrived, Loss.ENUM)
@@ -49,12 +55,15 @@ def changes(sent: Any, arrived: Any) -> Iterator[Change]:
 
 
 def first_difference(sent: Any, arrived: Any) -> Change | None:
-    """Return the first value that does not arrive equal, if there is one."""
+    """Return the first `Change` in which the sent and the received value are unequal, or None if they are equal."""
     return next((change for change in changes(sent, arrived) if change.loss is None), None)
 
 
 def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
-    """Follow indexes, keys and names of fields into a value, as far as it has them. Return the path, and its end."""
+    """Follow a sequence of indexes, keys and field names into a value, skipping any that do not exist.
+
+    Return the path as a string, and the nested value that it leads to.
+    """
     path = ""
     for step in location:
         if isinstance(value, list | tuple) and isinstance(step, int) and step < len(value):
@@ -70,7 +79,7 @@ def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
 
 
 def field_names(value: Any) -> list[str] | None:
-    """Return the names of the fields of a dataclass or a pydantic model, and None for anything else."""
+    """Return the field names of a dataclass instance or a pydantic model, or None for any other value."""
     if is_dataclass(type(value)):
         return [member.name for member in fields(value) if member.init or member.compare]
     declared = getattr(type(value), "model_fields", None)
@@ -78,7 +87,10 @@ def field_names(value: Any) -> list[str] | None:
 
 
 def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
-    """Pair the members of two containers of one kind, each with its step in a path."""
+    """Return `(path segment, sent member, received member)` for each member of two containers.
+
+    Return None if the values are not containers of the same kind and shape.
+    """
     if (names := field_names(sent)) is not None and type(sent) is type(arrived):
         pairs = [(f".{name}", getattr(sent, name, None), getattr(arrived, name, None)) for name in names]
         return [*pairs, ("", getattr(sent, "__pydantic_extra__", None), getattr(arrived, "__pydantic_extra__", None))]
@@ -86,15 +98,18 @@ def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
         return [(f"[{index}]", *pair) for index, pair in enumerate(zip(sent, arrived, strict=True))]
     if not any(isinstance(sent, kind) and isinstance(arrived, kind) for kind in (dict, set | frozenset)):
         return None
-    keys = {_identity(key): key for key in arrived}
-    if len(sent) != len(arrived) or keys.keys() != set(map(_identity, sent)):
+    keys = {_comparison_key(key): key for key in arrived}
+    if len(sent) != len(arrived) or keys.keys() != set(map(_comparison_key, sent)):
         return None
-    pairs = [(ANY_KEY, key, keys[_identity(key)]) for key in sent]
+    pairs = [(ANY_KEY, key, keys[_comparison_key(key)]) for key in sent]
     return pairs + [(ANY_KEY, sent[key], arrived[other]) for _, key, other in pairs if isinstance(sent, dict)]
 
 
-def _identity(value: Any) -> Any:
-    """In the hour that a zone repeats or skips, Python calls a time equal to none of another zone."""
+def _comparison_key(value: Any) -> Any:
+    """Return a comparison key for a value: the absolute instant for an aware datetime, and otherwise the value.
+
+    During the hour that a DST change repeats or skips, Python treats datetimes in different zones as always unequal.
+    """
     return (_EPOCH, value - _EPOCH) if _is_aware(value) else value
 
 
@@ -103,5 +118,5 @@ def _is_aware(value: Any) -> bool:
 
 
 def _has_zone(value: Any) -> bool:
-    """Whether the offset of a time depends on its date."""
+    """Return whether a value is a datetime with a real time zone, as opposed to a fixed UTC offset."""
     return _is_aware(value) and value.tzinfo.utcoffset(None) is None

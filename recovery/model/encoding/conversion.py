@@ -1,4 +1,7 @@
-"""pydantic models and dataclasses as JSON values. A model is recognised by its serializer, without an import."""
+"""Convert pydantic models and dataclasses to JSON values.
+
+Models are recognized by their `__pydantic_serializer__` attribute, so that pydantic does not have to be imported.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +24,20 @@ from recovery.model.messages import Envelope, Message
 
 
 def is_model(value: object) -> bool:
-    """Whether a value is an instance of a pydantic model or of a dataclass.
+    """Return whether a value is an instance of a pydantic model or a dataclass, other than `Message` or `Envelope`.
 
-    A message is none: whoever returns one from a handler wants it sent, and must learn that it was not.
+    Those two are excluded so that returning one from a handler raises an error. The author meant to send the message,
+    and would not notice if it were stored as the result instead.
     """
     kind = type(value)
     return hasattr(kind, "__pydantic_serializer__") or (is_dataclass(kind) and kind not in (Envelope, Message))
 
 
 class Conversion:
-    """Replaces the models in a value. What is no JSON, or beyond a limit, stays for the check to refuse.
+    """Converts the pydantic models and dataclasses inside a value to plain JSON values.
 
-    With `must_arrive`, it refuses a model that a handler would not get back equal.
+    Parts that cannot be converted, or that exceed the size or depth limit, are left unchanged for later validation to
+    reject. With `must_arrive`, a model that would not survive the round trip raises InvalidEnvelope.
     """
 
     def __init__(self, field: str, values_max: int, *, must_arrive: bool = False) -> None:
@@ -41,13 +46,13 @@ class Conversion:
         self._values_left = values_max
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
-        """Return a copy of the first `levels` levels."""
+        """Return a converted copy of `value`, descending at most `levels` levels."""
         plain = self._converted(value, levels, in_dataclass)
         if self._must_arrive and not in_dataclass and plain is not value and is_model(value):
-            self._check_arrival(value, plain)
+            self._check_round_trip(value, plain)
         return plain
 
-    def _check_arrival(self, model: Any, plain: Any) -> None:
+    def _check_round_trip(self, model: Any, plain: Any) -> None:
         if (lost := lost_field(model, plain)) is not None:
             raise InvalidEnvelope(
                 f"{self._field} has a {type(model).__name__} that would reach the handler changed: see {lost}. "
@@ -79,7 +84,10 @@ class Conversion:
         return _json_form(value)
 
     def _load_rows(self, value: Any, seen: set[int]) -> None:
-        """Load the rows in a model: pydantic leaves out a field that a commit has expired."""
+        """Load the expired attributes of all SQLAlchemy rows inside a model.
+
+        Otherwise pydantic would silently omit the attributes that a commit has expired.
+        """
         if id(value) in seen:
             return
         if (names := field_names(value)) is not None:
@@ -94,7 +102,7 @@ class Conversion:
             self._load_rows(member, seen)
 
     def _load_row(self, model: Any) -> None:
-        """Load the expired fields of a model, if it is a row of SQLAlchemy."""
+        """Load a model's expired attributes, if it is a SQLAlchemy row. Raises InvalidEnvelope if that fails."""
         if not (expired := getattr(getattr(model, "_sa_instance_state", None), "expired_attributes", None)):
             return
         try:
@@ -108,7 +116,10 @@ class Conversion:
             ) from error
 
     def _dumped(self, model: Any) -> Any:
-        """Return what the model's own validation takes back. pydantic's errors and warnings would quote values."""
+        """Serialize a pydantic model to a JSON value that the model can parse again.
+
+        pydantic's own warnings and error messages are suppressed, because they would quote values.
+        """
         try:
             return model.__pydantic_serializer__.to_python(
                 model, mode="json", by_alias=True, round_trip=True, warnings=False
@@ -119,7 +130,10 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """Also converts other collections, non-string keys and subclasses. Only an annotation can restore their types."""
+    """A conversion that also handles other collections, non-string keys and subclasses of the JSON types.
+
+    Their original types are lost, unless the reader has an annotation to restore them.
+    """
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:
         return super().plain(value, levels, in_dataclass=in_dataclass)
@@ -153,7 +167,10 @@ class LooseConversion(Conversion):
 
 
 def _json_form(value: Any) -> Any:
-    """Return a field of a dataclass in the form from which its annotation can restore it."""
+    """Convert an enum, date, time, timedelta, UUID, Decimal, path, set or tuple to its JSON equivalent.
+
+    pydantic can restore the original from the result, given the type annotation. Other values are returned unchanged.
+    """
     if isinstance(value, Enum):
         value = value.value
     if isinstance(value, date | time):
@@ -162,13 +179,16 @@ def _json_form(value: Any) -> Any:
         return value.total_seconds()
     if isinstance(value, UUID | Decimal | PurePath):
         return str(value)
-    if isinstance(value, set | frozenset):  # In one order, or the same message would get two fingerprints.
+    if isinstance(value, set | frozenset):  # Sort, so that equal messages get the same fingerprint.
         return sorted(value, key=repr)
     return list(value) if isinstance(value, tuple) else value
 
 
 def result_as_text(result: Any) -> str:
-    """Return a text as it is, and anything else as JSON. Of an agent's result, this is the answer."""
+    """Format a task's result for display: a string unchanged, and any other value as JSON.
+
+    If the result is a dict with an `answer` string, as an agent returns, only the answer is shown.
+    """
     if isinstance(result, dict) and isinstance(result.get("answer"), str):
         result = result["answer"]
     return result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)

@@ -1,4 +1,4 @@
-"""Read JSON that somebody has written. An error names the place or the limit, and never repeats a value."""
+"""Parse user-supplied JSON. Errors report the position or the exceeded limit, but never quote the input."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from recovery.model.validation import JSON_DEPTH_MAX
 
 
 def parsed_json(text: str | bytes, field: str, remedy: str = "") -> Any:
-    """Return the value of a text. Raises InvalidEnvelope, which has a `limit` if that is all that is wrong.
+    """Parse a JSON text, and return its value. Raises InvalidEnvelope.
 
-    `remedy` is added for a text that is not JSON.
+    If the syntax is invalid, `remedy` is appended to the error message. If the text only exceeds a limit, the error's
+    `limit` attribute is set.
     """
     text = text.removeprefix("\ufeff") if isinstance(text, str) else text
     try:
@@ -34,7 +35,7 @@ def _refuse_constant(_: str) -> NoReturn:
 
 
 def passed_limit(error: RecursionError | ValueError, field: str) -> InvalidEnvelope:
-    """Return the refusal for a valid text at which one of Python's parsers has given up."""
+    """Build the error for valid input that Python cannot parse, because of deep nesting or a huge number."""
     if isinstance(error, RecursionError):
         return InvalidEnvelope(f"{field} must have at most {JSON_DEPTH_MAX} levels.", field=field, limit=JSON_DEPTH_MAX)
     sentence = f"{field} has a number with too many digits: the largest is about 1.8e308. Write it as a string."

@@ -1,4 +1,4 @@
-"""Finds the fields of a JSON value that its type has dropped, as when a newer sender has added one."""
+"""Find the JSON fields that were dropped when a value was parsed, such as fields added by a newer sender."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def is_field_name(key: object) -> bool:
-    """Whether a key of a payload looks like code, and so may be logged."""
+    """Return whether a payload key looks like an identifier from source code, not user data, and so is safe to log."""
     return isinstance(key, str) and key.isidentifier() and is_text_key(key)
 
 

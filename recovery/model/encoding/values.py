@@ -1,7 +1,8 @@
-"""The arguments and the results of functions as JSON values (clauses 4.20 and 5.11).
+"""Convert the arguments and return values of functions to JSON values (clauses 4.20 and 5.11).
 
-Both have the form of a field of a dataclass, or else the one that their annotation writes. An argument must arrive
-equal. A result need not, because no annotation reads it. An error names types and places, and never a value.
+A value is first converted like a dataclass field. If that does not give valid JSON, pydantic serializes it according to
+its annotation. An argument must survive the round trip unchanged. A result need not, because it is never parsed back
+into its type. Error messages name types and paths, but never quote values.
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 
 
 def plain_argument(value: Any, reader: Reader, name: str, function_name: str) -> tuple[Any, list[Change]]:
-    """Return an argument as a JSON value, and what it loses though it arrives equal. Raises InvalidEnvelope."""
+    """Convert an argument to a JSON value. Raises InvalidEnvelope unless the worker would get back an equal value.
+
+    Also return the changes that do not affect equality, such as a lost time zone, so that the caller can warn of them.
+    """
     subject = f"The argument {name} of {function_name}"
-    plain = _in_form_of_field(value, name)
+    plain = _convert_like_field(value, name)
     if (refusal := _json_refusal(plain, subject)) and _json_refusal(plain := reader.dump(value), subject):
-        raise _without_json_form(value, name, subject, refusal)
+        raise _unserializable_error(value, name, subject, refusal)
     try:
         changed = list(changes(value, reader.read(plain)))
     except MismatchError as mismatch:
@@ -37,7 +41,11 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
 
 
 def can_pass_as_it_is(value: Any, reader: Reader, name: str) -> bool:
-    """Whether an argument that does not fit its annotation is plain JSON that a worker would not put off."""
+    """Return whether an argument that does not match its annotation can be sent unconverted.
+
+    It must be plain JSON, and must not be rejected merely for unknown fields or enum members, because a worker would
+    postpone such a task.
+    """
     try:
         plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))
         if first_difference(value, plain) is not None:
@@ -51,12 +59,15 @@ def can_pass_as_it_is(value: Any, reader: Reader, name: str) -> bool:
 
 
 def plain_result(value: Any, function: Callable[..., Any] | None, field: str = "result") -> Any:
-    """Return what a function has returned as a JSON value. What has no such form stays for the check to refuse."""
-    plain = _in_form_of_field(value, field)
+    """Convert a function's return value to a JSON value.
+
+    Parts that cannot be converted are left unchanged, so that `encoded_json` rejects them later.
+    """
+    plain = _convert_like_field(value, field)
     if _json_refusal(plain, field) is None:
         return plain
-    if function is not None and not isinstance(value, Iterator):  # pydantic would run a generator.
-        with suppress(Exception):  # The annotation need not be known or true, and its validators may raise anything.
+    if function is not None and not isinstance(value, Iterator):  # pydantic would consume a generator.
+        with suppress(Exception):  # The annotation may be unresolvable or wrong, and validators may raise anything.
             reader = Reader(evaluated(signature_of(function).return_annotation, function))
             plain = reader.dump(value)
             if _json_refusal(plain, field) is None and first_difference(value, reader.read(plain)) is None:
@@ -64,20 +75,23 @@ def plain_result(value: Any, function: Callable[..., Any] | None, field: str = "
     return LooseConversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX)
 
 
-def _in_form_of_field(value: Any, field: str) -> Any:
+def _convert_like_field(value: Any, field: str) -> Any:
     return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
 
 
 def _json_refusal(value: Any, subject: str) -> InvalidEnvelope | None:
     try:
-        encoded_json(value, subject, 64 * JSON_BYTES_MAX)  # Whoever stores it knows the real limit.
+        encoded_json(value, subject, 64 * JSON_BYTES_MAX)  # The real size limit is checked when the value is stored.
     except InvalidEnvelope as refusal:
         return refusal
     return None
 
 
-def _without_json_form(value: Any, name: str, subject: str, first: InvalidEnvelope) -> InvalidEnvelope:
-    """Name what no annotation could write. If there is nothing of that kind, the annotation is what is missing."""
+def _unserializable_error(value: Any, name: str, subject: str, first: InvalidEnvelope) -> InvalidEnvelope:
+    """Build the error for an argument that cannot be converted to JSON.
+
+    The error names the part that cannot be serialized at all. If there is none, it suggests an exact type annotation.
+    """
     try:
         refusal = _json_refusal(LooseConversion(subject, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX), subject)
     except InvalidEnvelope as error:

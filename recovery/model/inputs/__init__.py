@@ -1,1 +1,1 @@
-"""Check and encode what callers pass in, before any transaction begins."""
+"""Validate and encode callers' arguments before any transaction begins."""

@@ -1,4 +1,4 @@
-"""What a worker passes with a claim: a result, or a checkpoint."""
+"""Validate claims, and encode the results and checkpoints that workers submit with them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CHECKPOINT_BYTES_MAX: Final = 65_536
 
 
 class Finish(NamedTuple):
-    """A claim with its result as canonical JSON, and the messages that follow from it."""
+    """The validated arguments for finishing a task: its claim, its result as canonical JSON, and follow-up messages."""
 
     claim: Claim
     result: str
@@ -24,25 +24,25 @@ class Finish(NamedTuple):
 
 
 def checked_checkpoint(claim: Claim, data: Any) -> str:
-    """Check the arguments of `checkpoint`, and encode the data."""
+    """Validate the arguments of `checkpoint`, and return the data as canonical JSON."""
     checked_claim(claim)
     return encoded_json(data, "data", CHECKPOINT_BYTES_MAX)
 
 
 def checked_finish(claim: Claim, result: Any, bytes_max: int) -> tuple[Claim, str]:
-    """Check the arguments of `finish`, and encode the result."""
+    """Validate the arguments of `finish`, and return the claim and the result as canonical JSON."""
     return checked_claim(claim), encoded_json(result, "result", bytes_max)
 
 
 def encoded_result(result: Any, function: Callable[..., Any] | None, bytes_max: int) -> str:
-    """Encode what a handler or a task function has returned (clause 5.11)."""
-    with suppress(InvalidEnvelope):  # Most results are JSON as they are.
+    """Serialize the return value of a handler or a task function as canonical JSON (clause 5.11)."""
+    with suppress(InvalidEnvelope):  # Fast path: most results are already plain JSON.
         return encoded_json(result, "result", bytes_max)
     return encoded_json(plain_result(result, function), "result", bytes_max)
 
 
 def checked_claim(claim: object) -> Claim:
-    """Return a claim. Raises InvalidEnvelope for anything else."""
+    """Return `claim` if it is a `Claim`. Otherwise raise InvalidEnvelope."""
     if type(claim) is not Claim:
         raise InvalidEnvelope("claim must be a Claim returned by claim().", field="claim")
     return claim

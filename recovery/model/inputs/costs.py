@@ -1,4 +1,4 @@
-"""What runs have cost, and the budget of a request. Amounts are US dollars."""
+"""Validate and format run costs and request budgets. All amounts are in US dollars."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ from recovery.model.messages import Claim
 USD_MAX: Final = 1_000_000_000
 BUDGET_USD_MIN: Final = 0.000_001
 DIGITS: Final = 9
-"""Sums are rounded to so many places, or ten times 0.1 would stay below a budget of 1."""
+"""The number of decimal places to which cost totals are rounded.
+
+Without rounding, ten costs of 0.1 would add up to slightly less than a budget of 1.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RunCost:
-    """What one run has cost so far, or None if that is unknown. `run` names it within its request."""
+    """The cost of one run so far. `usd` is None if the cost is unknown. `run` identifies the run within its request."""
 
     claim: Claim
     run: str
@@ -44,7 +47,7 @@ class RequestCost:
         return self.budget_usd is not None and (self.usd or 0.0) >= self.budget_usd
 
     def spent_reason(self) -> str:
-        """Return why a task fails once the budget is spent."""
+        """Return the failure reason for a task whose request has spent its budget."""
         cost = dollars(self.usd or 0.0)
         budget = dollars(self.budget_usd or 0.0)
         return f"budget spent: the request has cost {cost}, and its budget is {budget}"
@@ -61,7 +64,7 @@ class RequestCost:
 
 
 def checked_usd(value: object, name: str, low: float = 0) -> float:
-    """Return an amount from `low` to a billion. Raises InvalidEnvelope."""
+    """Validate a dollar amount from `low` to one billion, and return it as a float. Raises InvalidEnvelope."""
     if isinstance(value, int | float | Decimal) and not isinstance(value, bool):
         with suppress(OverflowError, ValueError):
             if low <= (usd := float(value)) <= USD_MAX:  # False for NaN, too.
@@ -75,17 +78,20 @@ BUDGET: Final = Rule(partial(checked_usd, low=BUDGET_USD_MIN), COST.schema | {"m
 
 
 def run_of_handler(task_id: str, first_fence: int) -> str:
-    """Return the name of the run in which a Python handler reports its costs."""
+    """Return the run id under which a Python handler's costs are recorded."""
     return f"{task_id}:{first_fence}"
 
 
 def dollars(usd: float) -> str:
-    """Return an amount in cents, or with more places if it is less than one."""
+    """Format a dollar amount with two decimal places, or with up to six if it is less than a cent."""
     return f"${usd:,.2f}" if usd == 0 or usd >= 0.01 else f"${max(usd, BUDGET_USD_MIN):f}".rstrip("0")
 
 
 def cost_text(usd: float | None, unknown_runs: int) -> str:
-    """Return a cost for people, or nothing if no run has reported any. An unknown cost is never shown as zero."""
+    """Format a total cost for display. Return an empty string if no cost was reported.
+
+    Runs with an unknown cost are shown as `unknown`, never as zero.
+    """
     if unknown_runs:
         return f"{dollars(usd)} + unknown" if usd else "unknown"
     return "" if usd is None else dollars(usd)

@@ -1,4 +1,4 @@
-"""New messages: checked, encoded, and with their fingerprints."""
+"""Validate and encode new messages, and compute the fingerprints that detect duplicates."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HOPS_MAX: Final = 2**31 - 1
 
 
 class Limits(Protocol):
-    """Who may send, and how much. `Settings` has these fields, and describes them."""
+    """The settings that message validation needs, such as allowed senders and size limits. See `Settings`."""
 
     @property
     def principal(self) -> str | None: ...
@@ -64,7 +64,7 @@ class Limits(Protocol):
 
 
 class StoredMessage(Protocol):
-    """The row of a message."""
+    """The columns that identify a stored message."""
 
     task_id: str
     sender: str
@@ -72,7 +72,7 @@ class StoredMessage(Protocol):
 
 
 class StoredTask(StoredMessage, Protocol):
-    """The row of a task with its message, from which a child or a retry is made."""
+    """The columns of a stored task and its message that are needed to create a child task or a retry."""
 
     number: int
     parent: int | None
@@ -91,7 +91,7 @@ class StoredTask(StoredMessage, Protocol):
 
 @dataclass(slots=True, eq=False)
 class NewMessage(Options):
-    """An envelope that was checked and encoded."""
+    """A message that was validated and encoded, and is ready to be stored."""
 
     task_id: str
     sender: str
@@ -101,44 +101,53 @@ class NewMessage(Options):
     queue: str
     reply_to: str | None
     parent: StoredTask | None = field(default=None, repr=False)
-    """The row of the task from which this message was sent, or that it retries."""
+    """The row of the task that sent this message or, for a retry, of the task that is being retried."""
     caller: StoredTask | None = field(default=None, repr=False)
-    """The row of the task that waits for this one."""
+    """The row of the task that waits for this message's result, if the message is a call."""
     has_default_attempts: bool = False
-    """Whether the sender gave no `max_attempts` (clause 4.27). That is no part of the fingerprint."""
+    """True if the sender did not set `max_attempts` (clause 4.27). This flag is not part of the fingerprint."""
     has_random_id: bool = False
-    """Whether its id was generated just now, so that no earlier message can have had it."""
+    """True if the message id was just generated in this call, so the message cannot be a duplicate."""
     has_generated_id: bool = False
-    """Whether recovery has made its id up, here or in the command or the client that has sent it."""
+    """True if recovery generated the message id, either here or in the command or client that sent the message."""
     is_retry: bool = False
     inherits_recipient: bool = False
-    """Whether the reply goes to whoever gets that of the parent (clause 6.4)."""
+    """True if the reply goes to the same recipient as the parent task's reply (clause 6.4)."""
     fingerprint: str = ""
     identity: dict[str, object] = field(default_factory=dict, repr=False)
-    """Of a child: the fields of its fingerprint."""
+    """The fields from which a child message's fingerprint was computed. Empty for other messages."""
     result: str | None = field(default=None, repr=False)
-    """Canonical JSON, if a person has given the task its result."""
+    """The result as canonical JSON, if the task is stored as already done, as when a person supplies its result."""
 
     def has_own_id(self) -> bool:
-        """Whether the sender has chosen its id, which is then an idempotency key."""
+        """Return whether the sender chose the message id, which then serves as an idempotency key."""
         return not (self.has_generated_id or self.message_id.startswith(RESERVED_PREFIX))
 
     def place(self) -> dict[str, int | None]:
-        """Return the numbers of the parent and of the root (clause 6.1). A retry has those of the first task."""
+        """Return the row numbers of the task's parent and root (clause 6.1).
+
+        A retry has the same parent as the task that it retries.
+        """
         if self.parent is None:
             return {"parent": None, "root": None}
         parent = self.parent.parent if self.is_retry else self.parent.number
         return {"parent": parent, "root": self.parent.root or self.parent.number}
 
     def times(self, now: float) -> tuple[float, float]:
-        """Return when the task can be claimed, and its deadline (clause 2.12). `now` is the time of receipt."""
+        """Return the time when the task becomes claimable, and its deadline (clause 2.12).
+
+        `now` is the time at which the message is received.
+        """
         available_at = now + self.delay if self.run_at is None else max(now, self.run_at)
         deadline = available_at + self.expires_in if self.deadline is None else self.deadline
         return available_at, deadline if self.caller is None else min(deadline, self.caller.deadline)
 
 
 def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> NewMessage:
-    """Check an envelope, authority first, and encode it. Raises Unauthorized or InvalidEnvelope."""
+    """Check that the principal may send an envelope, then validate and encode it.
+
+    Raises Unauthorized or InvalidEnvelope.
+    """
     if type(envelope) is not Envelope:
         raise InvalidEnvelope("envelope must be an Envelope.", field="envelope")
     _check_authority(envelope, auth, settings)
@@ -146,12 +155,12 @@ def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> 
 
 
 def own_message(to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
-    """Check and encode a message from the principal of the queue."""
+    """Validate and encode a message whose sender is the queue's own principal."""
     return message_from(settings.principal, to, payload, settings, **fields)
 
 
 def message_from(sender: str | None, to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
-    """Check and encode a message from a sender whom the caller trusts."""
+    """Validate and encode a message from `sender`, without checking that the sender is authorized."""
     if sender is None:
         raise Misconfigured("The message has no sender. Pass principal=... to Queue.open or to Settings.")
     if callable(to):
@@ -171,7 +180,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
 
 
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:
-    """Check and encode an item of the list `field_name`."""
+    """Validate and encode one `Message` from a list argument. `field_name` names that argument in errors."""
     if type(message) is not Message:
         raise InvalidEnvelope(f"{field_name} must contain only Message objects.", field=field_name)
     fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}
@@ -210,12 +219,15 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
     if settings.carry and message.carried is None and (values := current_values(settings.carry)):
         message.carried = CARRIED.check(values, "carried")
     message.traceparent = message.traceparent or current_traceparent()
-    message.fingerprint = fingerprint(message.payload, _identity(message))
+    message.fingerprint = fingerprint(message.payload, _fingerprint_fields(message))
     return message
 
 
 def following_messages(then: Sequence[Message], task_id: str, settings: Limits) -> list[NewMessage]:
-    """Check and encode the messages that follow from a task. They have the same ids whenever they are sent."""
+    """Validate and encode the follow-up messages that are sent with `then=` when a task finishes.
+
+    Their ids are derived from the task id and their position, so sending them again is idempotent.
+    """
     if type(then) not in (list, tuple) or len(then) > THEN_MAX:
         raise InvalidEnvelope(f"then must be a list of up to {THEN_MAX} messages.", field="then", limit=THEN_MAX)
     new = []
@@ -233,20 +245,23 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
 
 
 def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
-    """Return a message that stands below the row of a task. It may be called again, if the transaction is repeated."""
+    """Return a copy of the message as a child of `parent`.
+
+    The original is not modified, so this can be called again if the transaction is retried.
+    """
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
     child.carried = message.carried or parent.carried
-    child.identity = _identity(message) | {"parent": parent.task_id}
+    child.identity = _fingerprint_fields(message) | {"parent": parent.task_id}
     child.fingerprint = fingerprint(message.payload, child.identity)
-    child.hops = parent.hops + 1  # Whatever the message says (clause 6.1).
+    child.hops = parent.hops + 1  # The message's own `hops` is ignored (clause 6.1).
     if message.inherits_recipient:
         child.reply_to = parent.reply_to
     return child
 
 
 def check_no_budget(child: NewMessage) -> None:
-    """Raise InvalidEnvelope if a message below a task has a budget of its own."""
+    """Raise InvalidEnvelope if a child message sets `budget_usd`. Only a request's first message may have a budget."""
     if child.budget_usd is not None:
         raise InvalidEnvelope(
             "A budget covers a whole request, so only its first message can have one. Leave out budget_usd.",
@@ -260,8 +275,11 @@ def _recipient(envelope: Envelope) -> str | None:
     return None if envelope.reply_to is None else checked_text(envelope.reply_to, "reply_to")
 
 
-def _identity(message: NewMessage) -> dict[str, object]:
-    """The fields of the fingerprint (clause 2.11). Those with a default are in it only if they differ from that."""
+def _fingerprint_fields(message: NewMessage) -> dict[str, object]:
+    """Return the message fields, other than the payload, that make up its fingerprint (clause 2.11).
+
+    Most optional fields are included only if they differ from their defaults.
+    """
     identity = {name: value for name, value in message.changed_options().items() if OPTIONS[name].is_content}
     identity.update(kind="task", sender=message.sender, message_id=message.message_id)
     identity.update(hops=message.hops, max_attempts=message.max_attempts)
@@ -273,7 +291,7 @@ def _identity(message: NewMessage) -> dict[str, object]:
 
 
 def retried(row: StoredTask, expires_in: float) -> NewMessage:
-    """Return the message that does the work of a stored task again."""
+    """Build the message that retries a stored task, with the same payload and stored options."""
     message = NewMessage(
         task_id=retry_id(row.sender, row.task_id),
         sender=row.sender,
@@ -288,8 +306,8 @@ def retried(row: StoredTask, expires_in: float) -> NewMessage:
         has_default_attempts=bool(row.has_default_attempts),
         **{name: getattr(row, name) for name in STORED_OPTIONS},
     )
-    message.budget_usd = None  # It stays with the first task of the request.
-    message.fingerprint = fingerprint(message.payload, _identity(message))
+    message.budget_usd = None  # The budget is stored only on the request's first task.
+    message.fingerprint = fingerprint(message.payload, _fingerprint_fields(message))
     return message
 
 
@@ -306,5 +324,5 @@ def _check_authority(envelope: Envelope, auth: AuthContext, settings: Limits) ->
 
 
 def first_task_id(row: StoredMessage) -> str:
-    """Return the id of the task that first had the work of a stored one, before any retry."""
+    """Return the id of the original task in a series of retries. For a task that is not a retry, this is its own id."""
     return make_task_id(row.sender, own_message_id(row.message_id))

@@ -1,1 +1,1 @@
-"""The steps of a task, and how a run finds them again."""
+"""The model of workflow steps: their validation, and how a replay matches them with stored steps."""

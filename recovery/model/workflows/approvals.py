@@ -1,4 +1,4 @@
-"""Approvals (clauses 11.28 to 11.34): what a worker insists on, and the question that it asks."""
+"""Approval requirements for tasks, and the question that is put to the approver (clauses 11.28 to 11.34)."""
 
 from __future__ import annotations
 
@@ -18,13 +18,16 @@ from recovery.model.workflows.steps import CALL_PREFIX
 YES: Final = "yes"
 NO: Final = "no"
 PAYLOAD_CHARACTERS_MAX: Final = 65_536
-"""Of a payload as its question shows it."""
+"""The maximum length of a payload as it is displayed in an approval question."""
 QUESTION_ID: Final = re.compile(rf"{CALL_PREFIX}\w+:approval-\d+:0")
 
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """Whose yes a worker insists on, and for how long that counts. None: until the task's deadline."""
+    """A worker's requirement that `person` approves a task before it runs.
+
+    An approval is valid for `valid_seconds`, or until the task's deadline if that is None.
+    """
 
     person: str
     valid_seconds: float | None = None
@@ -32,7 +35,10 @@ class Guard:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """Whether a claimed task may run. Without an `approval`, its claim has ended, and left it in `state`."""
+    """The result of checking whether a claimed task is approved to run.
+
+    If `approval` is None, the task must not run: its claim has ended, and `state` is the task's new state.
+    """
 
     state: str
     approval: Approval | None = None
@@ -40,7 +46,7 @@ class Decision:
 
 
 def check_guard(person: object, valid_seconds: object) -> None:
-    """Check the two options of an approval, as far as they are given. Raises Misconfigured."""
+    """Validate the options `approval` and `approval_valid_seconds`, unless they are None. Raises Misconfigured."""
     if person is not None and not is_text_key(person):
         raise Misconfigured(
             "approval must be the name of a person: a string of 1 to 128 bytes, without control characters."
@@ -50,20 +56,23 @@ def check_guard(person: object, valid_seconds: object) -> None:
 
 
 def question_place(task_id: str, fence: int) -> str:
-    """Return the end of a question's message id. No step has such a place, and no sender can choose one."""
+    """Return the suffix of an approval question's message id.
+
+    The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
+    """
     return f"{task_id}:approval-{fence}:0"
 
 
 def is_approval(question: Task) -> bool:
-    """Whether a question asks for the approval of its caller."""
+    """Return whether a question is an approval request, as opposed to a question that a handler asked."""
     return QUESTION_ID.fullmatch(question.message_id) is not None
 
 
 def question_text(task: Task, remarks: Sequence[str]) -> str:
-    """Return what the person reads. Raises InvalidEnvelope if the payload is too long for that."""
+    """Build the question that the approver sees. Raises InvalidEnvelope if the payload is too long to show in full."""
     payload = json.dumps(masked(task.payload), indent=2, ensure_ascii=False)
     if len(payload) <= PAYLOAD_CHARACTERS_MAX:
-        payload = harmless(payload)  # A code is unambiguous here: JSON doubles every backslash of a text.
+        payload = harmless(payload)  # The escapes are unambiguous, because JSON doubles literal backslashes.
     if len(payload) > PAYLOAD_CHARACTERS_MAX:
         raise InvalidEnvelope(f"It takes more than {PAYLOAD_CHARACTERS_MAX} characters.", field="payload")
     attempts = "" if task.max_attempts == 1 else f" (one yes allows up to {task.max_attempts} attempts)"

@@ -1,4 +1,4 @@
-"""The function of a `once` step: its name, a hash of the arguments that are JSON, and its value as JSON."""
+"""Name the function of a `once` step and hash its arguments, so that a replay can compare it with the stored step."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from recovery.model.messages import Claim
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, KEY_BYTES_MAX, encoded_json
 
 INCOMPLETE: Final = "?"
-"""The end of a hash that leaves something out, so that equal hashes do not prove equal arguments."""
+"""The suffix of a hash that does not cover all of a function's inputs. Equal hashes then do not prove equal inputs."""
 HASH_CHARACTERS: Final = 32
 SECOND: Final = "/"
-"""Stands before and after the second hash."""
+"""The delimiter around the second hash in the result of `hash_arguments`."""
 
 
 def function_name(function: object) -> str:
-    """Return only the last part of the name, so that a function can move to another module or class."""
+    """Return a function's unqualified name, which stays the same if the function moves to another module or class."""
     while isinstance(function, partial):
         function = function.func
     name = str(getattr(function, "__name__", type(function).__name__))
@@ -32,10 +32,11 @@ def function_name(function: object) -> str:
 
 
 def hash_arguments(call: partial[Any]) -> str:
-    """Return the hash of a function's arguments. Call it before the function, which may change them.
+    """Return a hash of the arguments in `call`. Compute it before running the function, which may mutate them.
 
-    If there are rows of SQLAlchemy among them, a second hash stands inside the first, which has them by their identity.
-    Earlier releases read only the start and the end.
+    If the arguments include SQLAlchemy rows, a second hash is added that identifies the rows by primary key. It is
+    inserted between the first hash and its `INCOMPLETE` suffix, because earlier releases read only the start and the
+    end of the string.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -44,7 +45,7 @@ def hash_arguments(call: partial[Any]) -> str:
     texts = by_identity = {place: _encoded(value, conversions[place]) for place, value in with_owner.items()}
     if has_rows := any(conversion.has_rows for conversion in conversions.values()):
         texts = {place: _encoded(value, Conversion("argument", JSON_VALUES_MAX)) for place, value in values.items()}
-    first = _hashed(texts, is_complete=None not in texts.values() if texts else not _hidden_state(call.func))
+    first = _hashed(texts, is_complete=None not in texts.values() if texts else not _implicit_inputs(call.func))
     if not has_rows:
         return first
     second = _hashed(by_identity, is_complete=None not in by_identity.values())
@@ -52,20 +53,23 @@ def hash_arguments(call: partial[Any]) -> str:
 
 
 def hashes_in(arguments: str) -> list[str]:
-    """Return the first hash and, if there is one, the second."""
+    """Split a result of `hash_arguments` into a list of one or two hashes."""
     start, *others = arguments.split(SECOND)
     return [start + others[1], others[0]] if len(others) == 2 else [arguments]
 
 
 def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
-    """Return the best hash that a stored step and a current one both have."""
+    """Return the pair of argument hashes to use when comparing a stored step with the current one.
+
+    These are the hashes by primary key if both steps have one, and otherwise the hashes by value.
+    """
     if stored is None:
         return None, hashes_in(current)[0]
     return list(zip(hashes_in(stored), hashes_in(current), strict=False))[-1]
 
 
 def differ(stored: str | None, current: str | None) -> bool:
-    """Whether two hashes prove that the arguments are different."""
+    """Return whether two argument hashes prove that the arguments differ. A missing hash proves nothing."""
     if stored is None or current is None:
         return False
     before, now = comparable(stored, current)
@@ -73,36 +77,49 @@ def differ(stored: str | None, current: str | None) -> bool:
 
 
 def is_complete(arguments: str | None) -> bool:
-    """Whether a hash covers all that the function was given."""
+    """Return whether an argument hash exists and covers all of the function's inputs."""
     return arguments is not None and not arguments.endswith(INCOMPLETE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Subject:
-    """Which function a `once` calls in this run, and the objects from which it can know what to act on."""
+    """Identifies the function that a `once` step calls and the objects that it may act on, within a single run.
+
+    It is used to detect two steps that have equal argument hashes, but may act on different things.
+    """
 
     code: object
     objects: Sequence[object]
 
     @classmethod
     def of(cls, call: partial[Any]) -> Subject:
-        """An argument that cannot be compared never counts as the same: it may have been changed in place."""
+        """Return the subject of a function call.
+
+        A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even an
+        identical argument may have been mutated between the calls.
+        """
         function = inspect.unwrap(call.func) if inspect.isfunction(call.func) else call.func
         code = getattr(function, "__code__", None)
-        return cls(id(code) if code else None, [object()] if call.args or call.keywords else _hidden_state(call.func))
+        return cls(
+            id(code) if code else None, [object()] if call.args or call.keywords else _implicit_inputs(call.func)
+        )
 
     def may_differ_from(self, other: Subject) -> bool:
-        """Whether the same function may act on something else in another step."""
+        """Return whether this step and another step with the same function may act on different objects."""
         return list(map(id, self.objects)) != list(map(id, other.objects))
 
 
 def as_json(value: object, field: str) -> Any:
-    """Return a value whose models, dates, UUIDs, sets and tuples have the form that they have in a dataclass."""
+    """Convert the models, dates, UUIDs, sets and tuples in a value to JSON values, as for a dataclass field."""
     return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
 
 
 def type_name(value: object) -> str:
-    """Name the type of a value and, in a list or a dict, that of the first member which has no form in JSON."""
+    """Return the name of a value's type, for an error message.
+
+    If the value contains an item that cannot be converted to JSON, also name that type, as in `list (with bytes in
+    it)`.
+    """
     name = type(value).__name__
     plain = (str, int, float, bool, type(None), list, dict)
     try:
@@ -110,15 +127,15 @@ def type_name(value: object) -> str:
     except InvalidEnvelope:
         return name
     for _ in range(JSON_DEPTH_MAX):
-        if (odd := next((type(member) for member in level if type(member) not in plain), None)) is not None:
-            return name if odd is type(value) else f"{name} (with {odd.__name__} in it)"
-        inner = (each.values() if type(each) is dict else each for each in level if type(each) in (list, dict))
+        if (non_json_type := next((type(member) for member in level if type(member) not in plain), None)) is not None:
+            return name if non_json_type is type(value) else f"{name} (with {non_json_type.__name__} in it)"
+        inner = (item.values() if type(item) is dict else item for item in level if type(item) in (list, dict))
         level = list(islice(chain.from_iterable(inner), JSON_VALUES_MAX))
     return name
 
 
 class _RowsByIdentity(Conversion):
-    """Replaces each stored row of SQLAlchemy by its table and its primary key."""
+    """A conversion that replaces each persisted SQLAlchemy row with its table name and primary key."""
 
     has_rows = False
 
@@ -136,7 +153,7 @@ def _identity_of(value: object) -> dict[str, Any] | None:
     if state is None or state.key is None:
         return None
     model, key, shard = state.key
-    table = str.__str__(getattr(state.mapper.base_mapper.local_table, "fullname", model.__name__))  # Not a subclass.
+    table = str.__str__(getattr(state.mapper.base_mapper.local_table, "fullname", model.__name__))  # As a plain str.
     return {"recovery:row": [table, [part.hex() if type(part) is bytes else part for part in key], shard]}
 
 
@@ -145,7 +162,7 @@ def _hashed(texts: dict[str, str | None], *, is_complete: bool) -> str:
 
 
 def _encoded(value: object, conversion: Conversion) -> str | None:
-    if type(value) is Claim:  # Its fence and its lease differ in each run.
+    if type(value) is Claim:  # A claim's fence and lease differ in each run, so hash its stable key instead.
         value = value.idempotency_key
     try:
         plain = conversion.plain(value, JSON_DEPTH_MAX, in_dataclass=True)
@@ -154,8 +171,8 @@ def _encoded(value: object, conversion: Conversion) -> str | None:
         return None
 
 
-def _hidden_state(function: Callable[..., Any]) -> list[object]:
-    """Return that from which a function without arguments can know what to act on: closure, defaults, or object."""
+def _implicit_inputs(function: Callable[..., Any]) -> list[object]:
+    """Return the objects that a function can access without arguments: its closure and defaults, or its `self`."""
     function = function if inspect.ismethod(function) else inspect.unwrap(function)
     if inspect.isfunction(function):
         defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
@@ -165,7 +182,7 @@ def _hidden_state(function: Callable[..., Any]) -> list[object]:
 
 
 def contents_of(cell: CellType) -> object:
-    """Return a variable of a closure, or None if it has no value yet."""
+    """Return the value in a closure cell, or None if the variable is not assigned yet."""
     try:
         return cell.cell_contents
     except ValueError:

@@ -1,6 +1,7 @@
-"""Events, and the waits for them (section 18 of the contract).
+"""Encode events, and the `wait_for` steps that wait for them (section 18 of the contract).
 
-An event is a message that is done on receipt. A wait is a call that nobody claims, and that an event ends.
+An event is stored as a task that is done as soon as it is received. A wait is stored as a call that no worker claims,
+and that finishes when a matching event arrives.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from recovery.model.validation import checked_names, checked_text
 
 
 def event_message(name: str, payload: Payload | None, to: str, sender: str | None, settings: Limits) -> NewMessage:
-    """Check and encode an event. Raises InvalidEnvelope, or Misconfigured without a sender."""
+    """Validate and encode an event. Raises InvalidEnvelope, or Misconfigured if there is no sender."""
     name = checked_text(name, "name")
     event = message_from(sender, to, {} if payload is None else payload, settings, message_id="event", reply_to=None)
     message_id = _message_id(event.queue, name)
@@ -27,7 +28,7 @@ def event_message(name: str, payload: Payload | None, to: str, sender: str | Non
 
 
 def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
-    """Return the payload of a wait for one name, or for the first of several. Raises InvalidEnvelope."""
+    """Build the payload of a step that waits for one event, or for the first of several. Raises InvalidEnvelope."""
     if not isinstance(names, str | list | tuple):
         raise InvalidEnvelope("name must be a string, or a list of strings.", field="name")
     listed = checked_names([names] if isinstance(names, str) else names, "name")
@@ -35,13 +36,16 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 
 def wait_content(payload: dict[str, Any]) -> str:
-    """Return what a later run must repeat of a wait. It ends with the step's target, as the content of a call does."""
+    """Return the string by which a replay matches a `wait_for` step with the stored one.
+
+    It has the form `PAYLOAD_HASH:TARGET`, as for a call. The target lists the event names.
+    """
     target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 
 
 def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
-    """Return the task ids of the events that a message waits for in its queue, or none if it is no wait."""
+    """Return the task ids of the events that a `wait_for` message waits for, or an empty list for other messages."""
     if message.max_attempts != QUESTION_ATTEMPTS:
         return []
     payload = json.loads(message.payload)
@@ -50,7 +54,7 @@ def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
 
 
 def arrival(name: str, payload: str) -> str:
-    """Return the result of a wait, as canonical JSON. `payload` is that already."""
+    """Return the result of a `wait_for` step as canonical JSON. `payload` must already be canonical JSON."""
     return f'{{"name":{canonical.canonical_json(name)},"payload":{payload}}}'
 
 

@@ -1,4 +1,4 @@
-"""Check and encode the steps that a task takes. Each function raises InvalidEnvelope."""
+"""Validate and encode the new steps that a task takes. Invalid input raises InvalidEnvelope."""
 
 from __future__ import annotations
 
@@ -25,44 +25,44 @@ from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind
 
 
 class StepRefused(InvalidEnvelope):
-    """A step breaks a limit or is out of order. Nothing of it was written."""
+    """A step exceeds a limit or is out of order. No part of the step was stored."""
 
     default_text = "A step breaks a limit or is out of order. Nothing of it was written."
 
 
 def limit_reached(problem: str, setting: str, limit: int) -> StepRefused:
-    """Return the error for a step that breaks the limit of a setting."""
+    """Build the error for a step that exceeds a configured limit. Its message names the setting to raise."""
     remedy = f"Raise {setting} (--{setting.replace('_', '-')}), then retry the task."
     return StepRefused(f"{problem} {remedy}", field="step", limit=limit)
 
 
 def check_number(number: int, settings: Limits) -> None:
-    """Refuse a step beyond the last one that a task may take."""
-    if number > (most := settings.chain_tasks_max):
-        raise limit_reached(f"A task takes at most {most} steps.", "chain_tasks_max", most)
+    """Raise StepRefused if the step number exceeds the maximum number of steps per task."""
+    if number > (limit := settings.chain_tasks_max):
+        raise limit_reached(f"A task takes at most {limit} steps.", "chain_tasks_max", limit)
 
 
 def check_call_count(number: int, count: int, calls_max: int, settings: Limits) -> None:
-    """Refuse a step with more calls than its chain has room for."""
+    """Raise StepRefused if a step's calls would take its request over the `chain_tasks_max` limit on tasks."""
     if count > calls_max:
-        most = settings.chain_tasks_max
+        limit = settings.chain_tasks_max
         raise limit_reached(
-            f"With step {number}, the request would have more than {most} tasks.", "chain_tasks_max", most
+            f"With step {number}, the request would have more than {limit} tasks.", "chain_tasks_max", limit
         )
 
 
 def call_step(task_id: str, number: int, messages: Sequence[Message], settings: Limits) -> NewStep:
-    """Return the step in which a task calls others."""
+    """Build a step that calls one or more other tasks."""
     if not 1 <= len(messages) <= BATCH_MAX:
         raise InvalidEnvelope(f"messages must have 1 to {BATCH_MAX} items.", field="messages", limit=BATCH_MAX)
-    # Encoding them could fill the memory.
+    # Check the count first, because encoding too many messages could exhaust the memory.
     check_call_count(number, len(messages), settings.chain_tasks_max - 1, settings)
     calls = [_call(message, f"{task_id}:{number}:{item}", settings) for item, message in enumerate(messages)]
     return NewStep(number, StepKind.CALL, calls)
 
 
 def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> NewStep:
-    """Return the step in which a task asks a person. `message` comes from `question_message`."""
+    """Build a step that asks a person a question. `message` must come from `question_message`."""
     if message.to == settings.principal:
         raise InvalidEnvelope(
             f"The worker runs as {message.to!r}, and so cannot ask {message.to!r}: nobody may answer their own "
@@ -73,12 +73,12 @@ def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> N
 
 
 def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
-    """Return an encoded question with the ids of a place."""
+    """Encode a question or an event wait. Its ids are derived from `place`, which has the form `TASK:STEP:ITEM`."""
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
 
 def question_message(person: object, question: object, choices: object, expires_in: Duration | None) -> Message:
-    """Return the message of a question. Without choices, any text is an answer."""
+    """Build the message that asks a person a question. Without `choices`, any text is a valid answer."""
     if type(question) is not str or not question.strip():
         raise InvalidEnvelope("question must be a non-empty string.", field="question")
     names = [] if choices in (None, [], ()) else list(checked_names(choices, "choices"))
@@ -88,7 +88,7 @@ def question_message(person: object, question: object, choices: object, expires_
 def wait_step(
     task_id: str, number: int, payload: dict[str, Any], expires_in: Duration | None, limits: Limits
 ) -> NewStep:
-    """Return the step in which a task waits for an event. The wait gets the task's queue when it is stored."""
+    """Build a step that waits for an event. Its queue is a placeholder, replaced by the task's queue when stored."""
     title = as_title(f"wait for {' or '.join(payload[AWAITED_KEY])} from {payload['sender']}")
     message = Message(DEFAULT_QUEUE, payload, expires_in=expires_in, title=title)
     return NewStep(number, StepKind.WAIT, [question_at(f"{task_id}:{number}:0", message, limits)])
@@ -97,7 +97,7 @@ def wait_step(
 def once_step(
     number: int, name: object, value: Any, settings: Limits, function: Callable[..., Any] | None = None
 ) -> NewStep:
-    """Return the step that keeps the result of a function, in the form of clause 5.11."""
+    """Build a `once` step that stores a function's return value, serialized like a task result (clause 5.11)."""
     text = encoded_json(
         plain_result(value, function, "The result of once"), "The result of once", settings.result_bytes_max
     )
@@ -105,12 +105,12 @@ def once_step(
 
 
 def sleep_step(number: int, seconds: object) -> NewStep:
-    """Return the step in which a task sleeps."""
+    """Build a step that sleeps for `seconds`."""
     return NewStep(number, StepKind.SLEEP, seconds=checked_delay(seconds, "seconds"))
 
 
 NO_DEADLINE: Final = TIME_MAX - 1.0
-"""That of a call which names none. It gets its caller's when it is stored."""
+"""The placeholder deadline for a call that sets none. The caller's deadline replaces it when the call is stored."""
 
 
 def _call(message: Message, place: str, settings: Limits) -> NewMessage:
@@ -123,7 +123,7 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
             "calling task.",
             field="key",
         )
-    # The `reply_to` of a task function is its default for when it is sent, and not called.
+    # A task function's message may have a default `reply_to`. That is meant for sends, so a call ignores it.
     if message.reply_to not in (SENDER, None) and function_of(message.payload) is None:
         raise InvalidEnvelope("The result of a call goes to its caller. Leave out reply_to.", field="reply_to")
     check_no_budget(call)
@@ -134,5 +134,5 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
 
 
 def placed(call: NewMessage, place: str) -> NewMessage:
-    """Return a call with the ids of a place in the steps of a task."""
+    """Return a copy of a call whose message id and task id are derived from `place`, such as `TASK:STEP:ITEM`."""
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

@@ -1,4 +1,7 @@
-"""Which stored step a run has reached (clauses 11.2 and 11.21 to 11.25). Nothing here reads or writes a database."""
+"""Match the steps that a handler requests with its stored steps during a replay (clauses 11.2, 11.21 to 11.25).
+
+This module does not access the database.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ Items = list[StepItem]
 
 
 class Mismatch(Exception):
-    """The handler's step does not fit the stored ones. `summary` has no name of a step, so it is safe to print."""
+    """Raised when the step that a handler requests does not match the stored steps.
+
+    `summary` is safe to log, because it does not contain step names. `details` may contain them.
+    """
 
     def __init__(self, summary: str, details: str) -> None:
         super().__init__(summary)
@@ -33,10 +39,11 @@ class Mismatch(Exception):
 
 @dataclass(eq=False)
 class WantedStep:
-    """A step as a handler asks for it. Only a new one is validated, by `build(task_id, number)`.
+    """A step that a handler requests, before it is matched with the stored steps.
 
-    `targets` are the queues, the person or the function. `may_change` says that its content may differ from what is
-    stored under its name.
+    If no stored step matches, `build(task_id, number)` validates and encodes it as a new step. `targets` are the
+    queues, the person or the function that the step addresses. If `may_change` is True, a named step matches the stored
+    step of that name even if their payloads or arguments differ.
     """
 
     kind: StepKind
@@ -52,24 +59,30 @@ class WantedStep:
 
     @cached_property
     def contents(self) -> list[str]:
-        """Encoding takes time and memory, so it waits until a stored step has the same targets."""
+        """The content strings by which this step is compared with a stored step.
+
+        They are computed lazily, once a stored step has the same targets, because encoding takes time and memory.
+        """
         return self.read_contents()
 
     def has_targets_of(self, items: Items) -> bool:
-        """Whether a stored step has the same kind, and the same queues, person or function."""
+        """Return whether a stored step has the same kind as this step, and the same queues, person or function."""
         return items[0].kind == self.kind and [item.target for item in items] == list(self.targets)
 
     def has_content_of(self, items: Items) -> bool:
-        """Whether it also has the same payloads. The arguments of `once` are not compared."""
+        """Return whether a stored step has the same kind, targets and payloads. `once` arguments are not compared."""
         return self.has_targets_of(items) and [item.content for item in items] == self.contents
 
     def has_other_arguments(self, items: Items) -> bool:
-        """Whether it is known to have other arguments."""
+        """Return whether this is a `once` step whose arguments provably differ from the stored step's."""
         return differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
 
 
 class StoredSteps:
-    """The steps of a task, as one run reaches them. `notes` has what that run has noticed."""
+    """Tracks which of a task's stored steps the current run has reached.
+
+    `notes` collects observations about the steps, such as differences between this run and the stored steps.
+    """
 
     def __init__(self, items: Iterable[StepItem]) -> None:
         self._ahead: dict[int, Items] = {}
@@ -80,26 +93,33 @@ class StoredSteps:
         self._used_names: set[str] = set()
         self._cleanups = [number for number, items in self._ahead.items() if items[0].is_cleanup]
         self._forgotten: dict[str, int] = {}
-        """The failed step of each cleanup that a retry has forgotten, and that this run has not taken anew."""
+        """Maps the hash of each cleanup that a retry discarded to the number of the failed step that it followed.
+
+        An entry is removed when this run takes the cleanup again.
+        """
         self._incomparable: dict[tuple[object, ...], tuple[int, Subject]] = {}
-        """The first unnamed `once` that was replayed with each function and incomplete hash."""
+        """The number and subject of the first unnamed `once` step replayed for each function and incomplete hash."""
         self.next_number = max([FIRST_STEP - 1, *self._ahead]) + 1
         self.notes: list[StepNote] = []
 
     def reach(self, wanted: WantedStep, *, is_cleanup: bool = False) -> Items:
-        """Return the stored or kept step that a handler asks for, or nothing if it is new. Raises Mismatch."""
+        """Find the stored step that matches `wanted`, mark it as reached, and return its items.
+
+        Return an empty list if the step is new. Raises Mismatch if it conflicts with the stored steps.
+        """
         number = self._find_unnamed(wanted) if wanted.name is None else self._find_named(wanted, wanted.name)
         items = [] if number is None else self.take(number)
         if wanted.name is None and wanted.subject is not None:
             self._note_if_incomparable(wanted, wanted.subject, items)
-        if not items and wanted.kind is StepKind.ONCE:  # Any other new step ends the run, and is reached by the next.
+        # A new step of any other kind ends this run. The next run then reaches it as a stored step, in `take`.
+        if not items and wanted.kind is StepKind.ONCE:
             self._forgotten.pop(cleanup_hash(wanted.kind, wanted.name, wanted.targets[0], wanted.arguments), None)
         if not items and not is_cleanup:
             self._note_skipped_cleanups()
         return items
 
     def reach_end(self) -> None:
-        """Note what a handler that has returned has left out."""
+        """Record notes for the stored steps and cleanups that the handler skipped. Call this after it returns."""
         self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
         self._note_skipped_cleanups()
@@ -110,7 +130,10 @@ class StoredSteps:
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
     def _note_if_incomparable(self, wanted: WantedStep, subject: Subject, items: Items) -> None:
-        """If only their order tells two steps apart, a replay may give one the result of the other."""
+        """Record a note if this `once` step can be distinguished from an earlier one only by their order.
+
+        A replay could then give one step the other's result.
+        """
         function = (wanted.targets[0], subject.code)
         arguments = wanted.arguments or ""
         for hashed in hashes_in(arguments):
@@ -121,7 +144,7 @@ class StoredSteps:
             self._incomparable.setdefault((*function, hashed), (items[0].step, subject))
 
     def take(self, number: int) -> Items:
-        """Return a step by its number, and count it as reached."""
+        """Mark the stored step with this number as reached, and return its items."""
         self._unnamed.pop(number, None)
         first, *_ = items = self._ahead.pop(number)
         if self._forgotten:
@@ -130,11 +153,14 @@ class StoredSteps:
         return items
 
     def unreached(self) -> list[int]:
-        """Return the numbers of the unnamed steps that the run has left out so far. Named ones may be removed."""
+        """Return the numbers of the unnamed stored steps that this run has not reached yet.
+
+        Named steps are excluded, because a handler is allowed to drop them.
+        """
         return [number for number in self._ahead if self._name_of(number) is None]
 
     def ahead(self) -> list[int]:
-        """Return the numbers of all steps that were taken before, and that this run has not reached."""
+        """Return the numbers of the stored steps that this run has not reached, except those kept by a retry."""
         return [number for number in self._ahead if number > 0]
 
     def _name_of(self, number: int) -> str | None:
@@ -148,13 +174,16 @@ class StoredSteps:
             return self._find_kept(wanted)
         items = self._ahead[number]
         if not wanted.has_content_of(items) or (wanted.has_strict_arguments and wanted.has_other_arguments(items)):
-            raise _differs(number, items, wanted)
+            raise _mismatch_error(number, items, wanted)
         if wanted.has_other_arguments(items):
             self.notes.append(StepNote(number, Note.OTHER_ARGUMENTS))
         return number
 
     def _find_renamed(self, wanted: WantedStep) -> int | None:
-        """After a rollback, code without names meets named steps, and must not take them again."""
+        """Return the number of a named stored step that matches an unnamed request, or None.
+
+        This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
+        """
         if self._used_names or not self._by_name:
             return None
         for number, items in self._ahead.items():
@@ -174,15 +203,18 @@ class StoredSteps:
         items = self._ahead[number]
         is_other_function = wanted.kind is StepKind.CALL and items[0].arguments not in (None, wanted.arguments)
         if not wanted.has_targets_of(items) or is_other_function:
-            raise _differs(number, items, wanted)
+            raise _mismatch_error(number, items, wanted)
         if not wanted.has_content_of(items) or wanted.has_other_arguments(items):
             if not wanted.may_change:
-                raise _differs(number, items, wanted)
+                raise _mismatch_error(number, items, wanted)
             self.notes.append(StepNote(number, Note.CHANGED))
         return number
 
     def _adopt(self, wanted: WantedStep, name: str) -> int | None:
-        """Give a name that is not stored to the next unnamed step."""
+        """Match a step whose name is not stored yet with the next unnamed stored step, which then gets the name.
+
+        Return that step's number, or None if the step is new. Raises Mismatch if the two steps differ.
+        """
         if (number := next(iter(self._unnamed), None)) is None:
             if (kept := self._find_kept(wanted)) is None:
                 self._note_if_renamed(wanted)
@@ -191,8 +223,8 @@ class StoredSteps:
         if not wanted.has_content_of(items) or wanted.has_other_arguments(items):
             raise Mismatch(
                 f"A new step comes before the unnamed step {number}",
-                f"{name!r} is {_described(wanted.kind, wanted.targets)}, and step {number} is {_stored(items)}"
-                f"{' with other arguments' if wanted.has_targets_of(items) else ''}. "
+                f"{name!r} is {_describe_step(wanted.kind, wanted.targets)}, and step {number} is "
+                f"{_describe_stored(items)}{' with other arguments' if wanted.has_targets_of(items) else ''}. "
                 "Add names in a deploy that changes nothing else.",
             )
         self.notes.append(StepNote(number, Note.ADOPTED, name))
@@ -201,7 +233,10 @@ class StoredSteps:
         return number
 
     def _note_if_renamed(self, wanted: WantedStep) -> None:
-        """A new name for a stored step repeats its effect. It may also be a second step, so the run goes on."""
+        """Record a note if a new named step has the same content as an unreached step with another name.
+
+        If the step was renamed, its side effect is repeated. It may also be a separate step, so the run continues.
+        """
         if wanted.kind is StepKind.SLEEP:
             return
         for number, items in self._ahead.items():
@@ -210,7 +245,7 @@ class StoredSteps:
                 return
 
     def _find_kept(self, wanted: WantedStep) -> int | None:
-        """Return the first unnamed kept step with the same content."""
+        """Return the number of the first unnamed step that a retry kept and that matches `wanted`, or None."""
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
                 continue
@@ -220,19 +255,19 @@ class StoredSteps:
             if wanted.name is None:
                 raise Mismatch(
                     f"It is unclear whether {step_title(number)} is the one that the handler has reached",
-                    f"both are {_stored(items)}, and not all that the function acts on is in its arguments as JSON. "
-                    "Give the step a name with task.named(...), and retry.",
+                    f"both are {_describe_stored(items)}, and not all that the function acts on is in its arguments "
+                    "as JSON. Give the step a name with task.named(...), and retry.",
                 )
-            if number + 1 not in self._ahead:  # The step before it has served, so the run is at the same place.
+            if number + 1 not in self._ahead:  # The preceding kept step was reused, so the position matches.
                 self.notes.append(StepNote(number, Note.UNKNOWN_ARGUMENTS))
                 return number
         return None
 
 
-def _differs(number: int, items: Items, wanted: WantedStep) -> Mismatch:
-    """Say how a step differs from the stored one, without any payload."""
-    before = _stored(items)
-    now = _described(wanted.kind, wanted.targets)
+def _mismatch_error(number: int, items: Items, wanted: WantedStep) -> Mismatch:
+    """Build the `Mismatch` error that explains how a step differs from the stored one, without quoting payloads."""
+    before = _describe_stored(items)
+    now = _describe_step(wanted.kind, wanted.targets)
     change = f"{before} has other arguments now" if before == now else f"it was {before}, and is now {now}"
     if items[0].is_cleanup:
         advice = (
@@ -245,9 +280,9 @@ def _differs(number: int, items: Items, wanted: WantedStep) -> Mismatch:
     return Mismatch(f"{step_title(number).capitalize()} differs from the stored one: {change}", advice)
 
 
-def _stored(items: Items) -> str:
-    return _described(items[0].kind, [item.target for item in items])
+def _describe_stored(items: Items) -> str:
+    return _describe_step(items[0].kind, [item.target for item in items])
 
 
-def _described(kind: str, targets: Sequence[str]) -> str:
+def _describe_step(kind: str, targets: Sequence[str]) -> str:
     return f"{kind}({targets[0]})" if len(targets) == 1 else f"call_all({len(targets)} messages)"
