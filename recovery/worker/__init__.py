@@ -1,4 +1,4 @@
-"""What runs for months: the worker, the dispatcher, their processes, metrics and traces."""
+"""The long-running components: the worker and the dispatcher, with their process pool, metrics and tracing."""
 
 from recovery.model.exchange import LOST
 from recovery.model.states import RELEASED

@@ -1,4 +1,4 @@
-"""What workers and the service do from time to time, in a thread that no handler can hold up."""
+"""Periodic maintenance for workers and the service. It runs in its own thread, so that handlers cannot delay it."""
 
 from __future__ import annotations
 
@@ -21,21 +21,25 @@ from recovery.worker.loop import NO_ANSWER, background_thread, logger
 SWEEP_SECONDS: Final = 60.0
 PURGE_SECONDS_MAX: Final = 10.0
 OVERDUE_SECONDS: Final = 86_400.0
-"""A purge that runs every night leaves tasks this much older than the retention."""
+"""How far past the retention period a task may be without a warning. A nightly purge can lag by this much."""
 OLD_TASKS: Final = "Tasks older than %g days are still stored. To delete them, add --retention, or run: %s"
 RETRY_SECONDS: Final = 5.0
 MARGIN_SECONDS: Final = 0.01
-"""To wake just before the minute would cost a second look."""
+"""Extra sleep time, because waking just before a schedule is due would require a second check."""
 
 
 class Chores:
-    """Stores and fires schedules when they are due, and sweeps once a minute. The service fires and sweeps too."""
+    """Runs periodic maintenance for a worker or the service.
+
+    It stores the schedules that task functions declare, and fires all schedules when they are due. Once a minute, it
+    runs the sweep, which cancels orphaned calls and wakes tasks that no longer have anything to wait for.
+    """
 
     fires_schedules = True
     purges = False
-    """Whether each sweep also deletes old tasks. Usually, another process does that."""
+    """Whether each sweep also deletes old tasks. Usually a separate process deletes them."""
     deletes_early = True
-    """Whether each sweep deletes the tasks whose `keep` has ended. A purge does that too."""
+    """Whether each sweep deletes the tasks whose `keep` period has expired. A purge also deletes these tasks."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue = queue
@@ -45,14 +49,14 @@ class Chores:
         self.sweep_at = self._now() + SWEEP_SECONDS
 
     def fire_if_due(self) -> None:
-        """Fire the schedules, unless none can be due yet."""
+        """Fire the schedules that are due. Do nothing if it is too early for any schedule to be due."""
         if (began := self._now()) < self._fire_at:
             return
         if not self.fires_schedules:
             self._fire_at = math.inf
             return
         try:
-            wait_seconds = min(self._declare(), self._queue.runtime.fire_schedules().next_seconds)
+            wait_seconds = min(self._store_declared_schedules(), self._queue.runtime.fire_schedules().next_seconds)
         except NO_ANSWER:  # The worker or the service reports the outage.
             wait_seconds = RETRY_SECONDS
         except RecoveryError as error:
@@ -60,17 +64,24 @@ class Chores:
             wait_seconds = SWEEP_SECONDS
         self._fire_at = (self._now() if self._clock is None else began) + wait_seconds
 
-    def _declare(self) -> float:
-        """Store the schedules of the worker's functions. Return how soon to do that again, if before the minute."""
+    def _store_declared_schedules(self) -> float:
+        """Store the schedules that the worker's task functions declare.
+
+        Return the number of seconds until they must be stored again, or infinity if the regular check once a minute is
+        soon enough.
+        """
         try:
             self._declared.store()
-        except Busy:  # The others can still fire.
+        except Busy:  # The other schedules can still fire.
             return RETRY_SECONDS
         return self._declared.every_seconds
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Fire what is due, then go on while the block runs. With a `ManualClock`, there is no thread."""
+        """Fire the due schedules, then run maintenance in a background thread until the `with` block exits.
+
+        With a `ManualClock`, no thread is started.
+        """
         self.fire_if_due()
         if self._clock is not None:
             yield
@@ -80,7 +91,7 @@ class Chores:
 
     @untraced()
     def _repeat(self, has_ended: threading.Event) -> None:
-        self._sweep_if_due()  # The process that this one has replaced may not have lived until then.
+        self._sweep_if_due()  # The previous process may have exited before its sweep was due.
         while not has_ended.wait(min(self._fire_at, self.sweep_at) - self._now() + MARGIN_SECONDS):
             self.fire_if_due()
             self._sweep_if_due()
@@ -102,7 +113,7 @@ class Chores:
 
     @untraced()
     def purge(self) -> None:
-        """Delete old tasks for a few seconds at most, and warn if some are left."""
+        """Spend at most a few seconds deleting old tasks, and log a warning if any remain."""
         settings = self._queue.settings
         command = self._purge_command()
         try:
@@ -115,7 +126,7 @@ class Chores:
 
     @untraced()
     def delete_early(self) -> None:
-        """Delete the tasks whose `keep` has ended, for a few seconds at most."""
+        """Spend at most a few seconds deleting the tasks whose `keep` period has expired."""
         if self._queue.runtime.is_service:
             return
         until = time.monotonic() + PURGE_SECONDS_MAX
@@ -128,7 +139,10 @@ class Chores:
 
     @untraced()
     def warn_of_old_tasks(self) -> None:
-        """Warn if the first task is past the retention. A run that was not told to delete old tasks never does."""
+        """Log a warning if the oldest task ended longer ago than the retention period, plus one day.
+
+        A worker deletes old tasks only if it is configured to, so they could otherwise accumulate unnoticed.
+        """
         retention_seconds = self._queue.settings.retention_seconds
         with suppress(RecoveryError):
             for task in self._queue.tasks(newest=False, limit=1):

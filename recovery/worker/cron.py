@@ -1,4 +1,4 @@
-"""The schedules that task functions declare with `cron=` (clause 13.9)."""
+"""Stores and maintains the schedules that task functions declare with `cron=` (clause 13.9)."""
 
 from __future__ import annotations
 
@@ -20,20 +20,25 @@ from recovery.storage.log import warn_once
 from recovery.worker.loop import NO_ANSWER, logger
 
 RENAMED_SECONDS: Final = 5.0
-"""How often a worker looks if a function has aliases. A worker of an earlier release adds the former schedule again
-when it starts, and would fire it beside the new one."""
+"""How often a worker checks the stored schedules if one of its scheduled functions has aliases.
+
+When a worker with older code starts, it adds the schedule again under its former name, and both schedules would fire.
+"""
 
 
 class DeclaredSchedules:
-    """Keeps the stored schedules in line with a worker's functions. Raises Misconfigured if one would be refused."""
+    """Keeps the stored schedules in sync with the schedules that a worker's task functions declare.
+
+    The constructor raises Misconfigured if a declared schedule is invalid.
+    """
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes]) -> None:
         self._queue = queue
         self._functions = functions
-        self._known = {schedule_name(shared.queues[0], name) for shared in functions for name in shared.routes}
+        self._own_names = {schedule_name(shared.queues[0], name) for shared in functions for name in shared.routes}
         self._declared: dict[str, Declaration] = {}
-        self._looked_at: float | None = None
-        self._left_behind: set[str] = set()
+        self._checked_at: float | None = None
+        self._reported_orphans: set[str] = set()
         scheduled = {
             route.function: (route.cron, route.missed, route.overlap)
             for shared in functions
@@ -66,12 +71,13 @@ class DeclaredSchedules:
         self.every_seconds = RENAMED_SECONDS if any(function.aliases for function in scheduled) else math.inf
 
     def store(self) -> None:
-        """Restore what others have changed. The schedule of an unknown function stays: it may be a newer worker's.
+        """Update the stored schedules to match the declared ones, reverting any changes that others made.
 
-        Raises Busy at the end if a schedule was locked.
+        Schedules of functions that this worker does not have are left alone, because they may belong to a newer worker.
+        If a schedule was locked, Busy is raised after the other schedules have been updated.
         """
         runtime = self._queue.runtime
-        if not self._known or not isinstance(runtime, DatabaseRuntime):
+        if not self._own_names or not isinstance(runtime, DatabaseRuntime):
             return
         units = Units(runtime.transactions, self._queue.settings)
         stored = units.read(lambda unit: DeclarationRepository(unit).all())
@@ -79,7 +85,7 @@ class DeclaredSchedules:
         for name, change in self._changes(stored).items():
             try:
                 units.write(
-                    lambda unit: change(DeclarationRepository(unit)),  # noqa: B023 - it is called at once
+                    lambda unit: change(DeclarationRepository(unit)),  # noqa: B023 - the lambda is called immediately
                     repeatable=True,
                     row_lock_seconds=ROW_LOCK_SECONDS,
                 )
@@ -87,47 +93,55 @@ class DeclaredSchedules:
                 busy = error
             except NO_ANSWER:
                 raise
-            except Exception as error:  # noqa: BLE001 - the row may be damaged, and must stop no other schedule
+            except Exception as error:  # noqa: BLE001 - a corrupt row must not block the other schedules
                 reason = str(error) if isinstance(error, RecoveryError) else type(error).__name__
                 logger.warning("The schedule %r cannot be stored (retrying in a minute): %s", name, reason)
         if busy is not None:
             raise busy
-        self._looked_at = stored.now
-        self._name_left_behind(stored)
+        self._checked_at = stored.now
+        self._warn_of_orphans(stored)
 
     def _changes(self, stored: Declared) -> dict[str, Callable[[DeclarationRepository], object]]:
-        """Return a transaction for each schedule that needs one. Usually, one for all says that they are declared."""
+        """Return the updates that the stored schedules need, by schedule name. Each runs in its own transaction.
+
+        Usually there is at most one update, which renews the `declared_at` time of all unchanged schedules.
+        """
         changes: dict[str, Callable[[DeclarationRepository], object]] = {}
-        since = self._looked_at
-        is_first = self._looked_at is None
+        is_first = self._checked_at is None
         unchanged = []
         for name, declaration in self._declared.items():
             if is_first or not stored.is_stored(declaration):
                 changes[name] = partial(
-                    DeclarationRepository.declare, declaration=declaration, own_names=self._known, since=since
+                    DeclarationRepository.declare,
+                    declaration=declaration,
+                    own_names=self._own_names,
+                    since=self._checked_at,
                 )
             elif stored.now - (stored.rows[name].declared_at or 0) >= RENEW_SECONDS:
                 unchanged.append(name)
         if unchanged:
             changes[unchanged[0]] = partial(DeclarationRepository.renew, names=unchanged)
         taken = {old for name, declaration in self._declared.items() for old in (name, *declaration.former_names)}
-        for name in sorted(stored.rows.keys() & self._known - taken):
+        for name in sorted(stored.rows.keys() & self._own_names - taken):
             if is_first:
                 changes[name] = partial(DeclarationRepository.retire, name=name)
             elif not is_live(stored.rows[name], stored.now):
                 changes[name] = partial(DeclarationRepository.retire_unless_live, name=name)
         return changes
 
-    def _name_left_behind(self, stored: Declared) -> None:
-        """Name the schedules that nobody declares, if this worker lacks their function or has it in another queue."""
+    def _warn_of_orphans(self, stored: Declared) -> None:
+        """Log a warning for each schedule whose function appears to have been removed or moved to another queue.
+
+        Only schedules that no running worker declares are reported, and each is reported once.
+        """
         for name, row in stored.rows.items():
-            if name in self._known or name in self._left_behind or is_live(row, stored.now):
+            if name in self._own_names or name in self._reported_orphans or is_live(row, stored.now):
                 continue
             function = name.removeprefix(schedule_name(row.queue, ""))
             if function != name and any(
                 row.queue in shared.queues or function in shared.routes for shared in self._functions
             ):
-                self._left_behind.add(name)
+                self._reported_orphans.add(name)
                 logger.warning(
                     "The schedule %r calls a function that this worker does not have in that queue. If the function "
                     "is gone or has moved, run: %s",

@@ -1,4 +1,4 @@
-"""Warn of task functions whose attempts cannot fit before their deadline (clause 4.19)."""
+"""Warns about task functions whose tasks would expire before all their attempts could run (clause 4.19)."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import Backoff, checked_backoff
 
 GROWING_WAITS_MAX: Final = 100
-"""Every backoff has stopped growing after this many attempts."""
+"""The number of attempts after which every backoff has reached its maximum delay."""
 
 
 def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
-    """Log a warning for each function whose waits alone outlast its `expires_in`."""
-    # A service has a backoff of its own, which the worker does not know.
+    """Log a warning for each task function whose retry delays add up to its `expires_in` or more."""
+    # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
     functions = (route for shared in routes if isinstance(shared, FunctionRoutes) for route in shared.routes.values())
     for route in functions:

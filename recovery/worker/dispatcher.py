@@ -1,4 +1,4 @@
-"""A dispatcher delivers replies, and the notices of questions, to a receiver."""
+"""The dispatcher, which delivers replies and notices of open questions to a receiver."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ from recovery.repositories.replies import ABSENT_SECONDS
 from recovery.worker.loop import NO_ANSWER, PAUSE_SECONDS, Loop, background_thread
 
 PAGE_URL: Final = "http://127.0.0.1:8040"
-"""Where `recovery serve` listens by default."""
+"""The default address of `recovery serve`."""
 QUESTIONS_SECONDS: Final = PAUSE_SECONDS / 2
-"""The shortest time between two searches for new questions, however many replies there are to deliver."""
+"""The minimum interval between two searches for new questions, even while many replies are being delivered."""
 
 
 class Dispatcher(Loop):
-    """Delivers the replies of a queue, to all or to some recipients. `report` is called after each delivery.
+    """Delivers a queue's replies to a receiver, either for all recipients or only for the given `recipients`.
 
-    With `questions`, it also delivers a notice of each open question to the recipients, with a link that begins with
-    `page_url`. The receiver gets it as it gets a reply, under an id that begins with `question:`. Through a
-    service, it delivers only these.
+    `report` is called after each delivery.
+
+    With `questions`, the dispatcher also delivers a notice for each open question that is addressed to one of the
+    recipients. The notice contains a link that begins with `page_url`. The receiver gets it like a reply, with an id
+    that begins with `question:`. A dispatcher that connects through the HTTP service delivers only notices.
     """
 
     def __init__(
@@ -53,37 +55,37 @@ class Dispatcher(Loop):
         self._receiver = receiver
         self._recipients = recipients
         self._report = report
-        self._asked = recipients if questions else None
+        self._question_recipients = recipients if questions else None
         self._page_url = checked_page_url(page_url, Misconfigured)
         self._searched_at = -math.inf
         self._has_replies = not (questions and queue.runtime.is_service)
-        self._absent: dict[str | None, float] = {}
+        self._unreachable_until: dict[str | None, float] = {}
         self._alarm = Alarm()
         self.has_failed = False
-        """Whether a reply or a notice could not be delivered for good."""
+        """Whether the delivery of a reply or a notice has failed permanently."""
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """See `Loop.run`. A new reply wakes the dispatcher."""
+        """Deliver replies until stopped, with the options of `Loop.run`. An idle dispatcher wakes at a new reply."""
         watches = database_runtime(self._queue).watches if self._has_replies else None
         with nullcontext() if watches is None else watches.replies(self._recipients, self._alarm.wake):
             super().run(drain=drain, once=once)
 
     def stop(self) -> None:
-        """End after the current delivery."""
+        """Stop the dispatcher after the current delivery."""
         super().stop()
         self._alarm.wake()
 
     def pause_until_work(self) -> None:
-        """Sleep until a reply can be claimed, or it is time to poll."""
+        """Sleep until a reply becomes claimable or the polling interval has passed."""
         if self._clock is None:
             self._alarm.sleep(PAUSE_SECONDS)
         else:
             self.pause()
 
     def step(self) -> bool:
-        """Deliver one notice or, if there is none, one reply."""
+        """Deliver one notice or, if there is none, one reply. Return False if there was nothing to deliver."""
         with untraced():
-            recipients = self._present()
+            recipients = self._reachable_recipients()
             claimed = None if recipients == [] else self._claim(recipients)
         if claimed is None:
             return False
@@ -91,7 +93,7 @@ class Dispatcher(Loop):
         with renewed(self._queue, claimed):
             attempt.call(self._receiver)
         if not attempt.outcome.reached or attempt.outcome.delay:
-            self._absent[claimed.recipient] = self.now() + max(ABSENT_SECONDS, attempt.outcome.delay)
+            self._unreachable_until[claimed.recipient] = self.now() + max(ABSENT_SECONDS, attempt.outcome.delay)
         dispatched = self._settle(
             attempt, self._queue.runtime.settle_notice if _is_notice(claimed) else self._queue.settle
         )
@@ -103,30 +105,37 @@ class Dispatcher(Loop):
     @untraced()
     def has_open(self) -> bool:
         """Whether a reply or a notice is waiting or being delivered."""
-        if self._asked and self._queue.runtime.has_open_notices(self._asked):
+        if self._question_recipients and self._queue.runtime.has_open_notices(self._question_recipients):
             return True
         return self._has_replies and database_runtime(self._queue).has_open_replies(self._recipients)
 
     def _claim(self, recipients: Sequence[str] | None) -> Delivery | None:
-        if self._asked and recipients:
+        if self._question_recipients and recipients:
             runtime = self._queue.runtime
             if abs(self.now() - self._searched_at) >= QUESTIONS_SECONDS:  # The clock can be set back.
-                runtime.add_notices(self._asked)
+                runtime.add_notices(self._question_recipients)
                 self._searched_at = self.now()
             if notice := runtime.claim_notice(self.owner, recipients, self._page_url):
                 return notice
         return self._queue.claim_reply(self.owner, recipients) if self._has_replies else None
 
-    def _present(self) -> Sequence[str] | None:
-        """Return whose replies to deliver now. None stands for all."""
-        self._absent = {name: until for name, until in self._absent.items() if until > self.now()}
-        if not self._absent:
+    def _reachable_recipients(self) -> Sequence[str] | None:
+        """Return the recipients to deliver to now, or None for all recipients.
+
+        A recipient is skipped for a while if its receiver was unreachable or asked for a delay.
+        """
+        self._unreachable_until = {name: until for name, until in self._unreachable_until.items() if until > self.now()}
+        if not self._unreachable_until:
             return self._recipients
         names = self._queue.recipients() if self._recipients is None else self._recipients
-        return [name for name in names if name not in self._absent][:NAMES_MAX]
+        return [name for name in names if name not in self._unreachable_until][:NAMES_MAX]
 
     def _settle(self, attempt: delivery.DeliveryAttempt, settle: Callable[..., str]) -> Dispatched | None:
-        """Store the outcome. Return None if the lease has expired: then the reply is delivered again."""
+        """Store the outcome of a delivery, retrying while the database is unavailable.
+
+        Return None if the lease has expired, or if the dispatcher stops during an outage. In both cases the reply will
+        be delivered again.
+        """
         while True:
             try:
                 return attempt.settle(settle)
@@ -144,7 +153,7 @@ def _is_notice(claimed: Delivery) -> bool:
 
 @contextmanager
 def renewed(queue: Queue, claimed: Delivery) -> Iterator[None]:
-    """Renew a delivery every third of its lease, in a thread, while the block runs."""
+    """Renew a delivery's lease in a background thread while the `with` block runs, every third of the lease time."""
     renew_lease = queue.runtime.renew_notice if _is_notice(claimed) else queue.renew_reply
 
     def renew(ended: threading.Event) -> None:
@@ -154,7 +163,7 @@ def renewed(queue: Queue, claimed: Delivery) -> Iterator[None]:
             except Fenced:
                 return
             except RecoveryError:
-                continue  # The next renewal may still be in time.
+                continue  # The next renewal may still succeed before the lease expires.
 
     with background_thread("recovery-renew", renew):
         yield

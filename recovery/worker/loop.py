@@ -1,4 +1,7 @@
-"""How a worker and a dispatcher stop and wait. SIGINT and SIGTERM end them, but never during a transaction."""
+"""The waiting and shutdown logic that workers and dispatchers share.
+
+SIGINT and SIGTERM stop them gracefully, never in the middle of a transaction.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +22,24 @@ from recovery.storage.log import logger as logger
 
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 PAUSE_SECONDS: Final = 1.0
-"""How long to wait when there was nothing to do, or when the database did not answer."""
+"""How long to wait when there is no work, or when the database is unavailable."""
 STEP_SECONDS: Final = 0.1
-"""How soon a loop that waits notices that it should stop."""
+"""How often a waiting loop checks whether it should stop."""
 NO_ANSWER: Final = (Busy, Unavailable, CommitUnknown, ReadOnly)
 
 
 def stop_signals() -> list[signal.Signals]:
-    """Return the signals that stop a loop. SIGHUP and SIGQUIT keep a meaning that nohup or the program gave them."""
+    """Return the signals that stop a worker or a dispatcher.
+
+    SIGHUP and SIGQUIT are left out if they are already ignored or handled, for example by nohup or by the application.
+    """
     return [*SIGNALS[:2], *(number for number in SIGNALS[2:] if signal.getsignal(number) is signal.SIG_DFL)]
 
 
 class Lifecycle:
-    """Whether a worker or a dispatcher is stopping, and whether its database answers.
+    """Tracks whether a worker or a dispatcher is stopping, and whether its database is reachable.
 
-    With a `ManualClock` it moves the clock forward instead of waiting.
+    With a `ManualClock`, its pauses advance the clock instead of sleeping.
     """
 
     def __init__(self, owner: str | None, clock: ManualClock | None = None) -> None:
@@ -44,17 +50,20 @@ class Lifecycle:
         self.lost_since: float | None = None
 
     def stop(self) -> None:
-        """End after the work that is being done now."""
+        """Request a graceful stop, which takes effect once the current work is finished."""
         if not self.stopping:
             self.stopping_since = time.monotonic()
             self.stopping = True
 
     def now(self) -> float:
-        """The time by the clock of the queue."""
+        """Return the current time, from the queue's `ManualClock` if it has one."""
         return time.time() if self._clock is None else self._clock.now
 
     def pause(self, seconds: float = PAUSE_SECONDS) -> None:
-        """Wait, but not after a signal. If it took much longer, this computer was asleep."""
+        """Sleep for `seconds`, or until a stop is requested.
+
+        Any extra time that passed is reported to `after_gap`, because it may mean that the computer was suspended.
+        """
         began_at = self.now()
         if self._clock is not None:
             self._clock.advance(seconds)
@@ -65,49 +74,58 @@ class Lifecycle:
         self.after_gap(self.now() - began_at - seconds)
 
     def pause_after(self, error: RecoveryError) -> None:
-        """Wait until the database may answer again."""
+        """Record that the database is unavailable, and sleep before the next retry."""
         self.connection_lost(error)
         self.pause()
 
     def connection_lost(self, error: RecoveryError) -> None:
-        """Call this when the database has not answered. Only the first of several errors in a row is logged."""
+        """Record that the database is unavailable. Only the first error of an outage is logged."""
         if self.lost_since is None:
             logger.warning("%s (The next try is in a second.)", error)
             self.lost_since = self.now()
 
     def connection_restored(self) -> None:
-        """Call this when it has answered."""
+        """Record that the database responded. If this ends an outage, log how long the outage lasted."""
         since, self.lost_since = self.lost_since, None
         if since is not None:
             logger.warning("The database is reachable again after %.0f s.", self.now() - since)
             self.after_gap(self.now() - since)
 
     def after_gap(self, seconds: float) -> None:
-        """Called with the time for which this computer was asleep, or the database was away."""
+        """Handle a gap of `seconds` in which the computer was suspended or the database was unreachable.
+
+        The default implementation does nothing.
+        """
 
     def exit_at_second_signal(self, number: int) -> None:
-        """Call this at a signal, before `stop`."""
+        """Exit the process immediately if it has already been stopping for more than a second.
+
+        Signal handlers must call this method before they call `stop`.
+        """
         if self.stopping and time.monotonic() - self.stopping_since > 1:
-            # Within a second, it is the same signal again: a terminal and `make` both send it.
+            # A signal within the first second is a duplicate, because the terminal and `make` both send it.
             os._exit(128 + number)
 
 
 class Loop(Lifecycle, FormerLoopMethods):
-    """Repeats `step`. In the main thread, SIGINT and SIGTERM stop it; elsewhere, call `stop`."""
+    """A base class that calls `step` repeatedly until it is stopped.
+
+    In the main thread, SIGINT and SIGTERM stop the loop. To stop a loop in another thread, call `stop`.
+    """
 
     def step(self) -> bool:
         """Do one piece of work. Return False if there was none."""
         raise NotImplementedError
 
     def has_open(self) -> bool:
-        """Whether there is or may soon be more to do."""
+        """Whether any unfinished work remains, including work that cannot be started yet."""
         raise NotImplementedError
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Repeat until a signal or a call of `stop`; then `stopping` is true.
+        """Call `step` repeatedly until a stop signal arrives or `stop` is called. Both set `stopping` to True.
 
-        With `drain`, end when nothing is open; with `once`, end after one step. While the database does not answer,
-        keep trying.
+        With `drain`, return when no unfinished work remains. With `once`, return after one step. While the database is
+        unavailable, keep retrying.
         """
         with handling_stop_signals(self._on_signal):
             while not self.stopping:
@@ -131,13 +149,13 @@ class Loop(Lifecycle, FormerLoopMethods):
 
 
 class _StopHandler(partial[None]):
-    """A signal handler that a forked child must not keep."""
+    """Marks a signal handler as installed by this module, so that it can be removed in a forked child process."""
 
 
 @contextmanager
 def handling_stop_signals(handler: Callable[[int, object], None]) -> Iterator[None]:
-    """Call `handler` at each of the `stop_signals` while the block runs in the main thread."""
-    if threading.current_thread() is not threading.main_thread():  # Only that one receives signals.
+    """Install `handler` for all `stop_signals` during a `with` block. Outside the main thread, do nothing."""
+    if threading.current_thread() is not threading.main_thread():  # Only the main thread receives signals.
         yield
         return
     previous = {number: signal.signal(number, _StopHandler(handler)) for number in stop_signals()}
@@ -152,7 +170,10 @@ _forking = threading.local()
 
 
 def _before_fork() -> None:
-    """Block signals during a fork. Python would lose a signal that the child gets before its code runs."""
+    """Block the stop signals during a fork.
+
+    Python would otherwise lose a signal that reaches the child process before the child runs any Python code.
+    """
     _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
 
@@ -161,7 +182,10 @@ def _after_fork() -> None:
 
 
 def _after_fork_in_child() -> None:
-    """Remove the signal handlers of the loop: a process that a task's handler has forked must end at a signal."""
+    """Restore the default handlers for the stop signals in a forked child process, and unblock the signals.
+
+    If a task handler forks, a stop signal must terminate the child as it would any other process.
+    """
     for number in SIGNALS:
         if isinstance(signal.getsignal(number), _StopHandler):
             signal.signal(number, signal.SIG_DFL)
@@ -173,7 +197,7 @@ os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_c
 
 @contextmanager
 def background_thread(name: str, work: Callable[[threading.Event], object]) -> Iterator[None]:
-    """Run `work(has_ended)` in a thread. When the block ends, set that event, and wait for the thread."""
+    """Run `work(has_ended)` in a thread during a `with` block. On exit, set `has_ended` and join the thread."""
     has_ended = threading.Event()
     thread = threading.Thread(target=work, args=[has_ended], name=name, daemon=True)
     thread.start()

@@ -1,4 +1,4 @@
-"""Metrics for Prometheus. Counts are read from the database when it asks, and attempts come from the workers."""
+"""Prometheus metrics. Task counts are read from the database at each scrape, and workers report their attempts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ FROZEN_SECONDS: Final = 10.0
 
 
 class AttemptPipe:
-    """Carries outcomes from the worker processes to the one that serves the metrics. Create it before they fork."""
+    """A pipe that carries attempt outcomes from the worker processes to the process that serves the metrics.
+
+    Create it before forking those processes.
+    """
 
     def __init__(self) -> None:
         self._read_end, self._write_end = os.pipe()
@@ -42,14 +45,25 @@ class AttemptPipe:
                 fcntl.fcntl(self._write_end, fcntl.F_SETPIPE_SZ, 1 << 20)
 
     def announce(self, groups: Sequence[Slots]) -> None:
-        """Say what a worker runs. Prometheus sees no increase in a counter that it first meets at 1."""
+        """Send the names of a worker's queues and functions to the metrics process, so that their counters start at 0.
+
+        Prometheus would miss the first increase of a counter that is already 1 when it first appears.
+        """
         names = ((queue, callee.name) for group in groups for queue in group.queues for callee in group.callees)
         self._write((queue, function, None, None, None, None) for queue, function in names)
 
     def send(self, outcomes: Sequence[Outcome]) -> None:
-        """Pass outcomes on. If the pipe is full they are dropped, because work must not wait for metrics."""
+        """Send outcomes to the metrics process. They are dropped if the pipe is full, so the worker never blocks."""
         self._write(
-            (end.queue, end.function, end.kind, end.waited_seconds, end.ran_seconds, end.cost_usd) for end in outcomes
+            (
+                outcome.queue,
+                outcome.function,
+                outcome.kind,
+                outcome.waited_seconds,
+                outcome.ran_seconds,
+                outcome.cost_usd,
+            )
+            for outcome in outcomes
         )
 
     def _write(self, rows: Iterable[Sequence[object]]) -> None:
@@ -58,7 +72,7 @@ class AttemptPipe:
             write_lines(self._write_end, (f"{line}\n".encode() for line in lines))
 
     def count_into(self, registry: Any) -> None:
-        """Count what arrives, for ever."""
+        """Read outcomes from the pipe forever, and record them as metrics in the Prometheus `registry`."""
         from prometheus_client import Counter, Histogram, Summary
 
         attempts = Counter("recovery_attempts", "Attempts by outcome.", ["queue", "outcome"], registry=registry)
@@ -74,26 +88,26 @@ class AttemptPipe:
             for name, text in texts.items()
         )
         labels = ["queue", "function"]
-        of_functions = Counter(
+        function_attempts = Counter(
             "recovery_function_attempts", "Attempts of task functions.", [*labels, "outcome"], registry=registry
         )
-        # Without buckets: an application can have hundreds of functions.
+        # A summary has no buckets, which matters because an application can have hundreds of functions.
         function_times = Summary("recovery_function_running_seconds", texts["running"], labels, registry=registry)
 
         @cache
         def series(queue: str, function: str) -> tuple[dict[Kind, list[Any]], Any, list[Any]]:
-            """Begin all series of a queue and function at 0."""
+            """Return the counters and timers for a queue and function, creating each time series with the value 0."""
             costs.labels(queue)
             counters = {kind: [attempts.labels(queue, kind.value)] for kind in Kind}
             timers: list[Any] = [running.labels(queue)]
             if function:
                 timers.append(function_times.labels(queue, function))
                 for kind in Kind:
-                    counters[kind].append(of_functions.labels(queue, function, kind.value))
+                    counters[kind].append(function_attempts.labels(queue, function, kind.value))
             return counters, waiting.labels(queue), timers
 
         for line in os.fdopen(self._read_end, "rb"):
-            with suppress(ValueError):  # The process before this one has died in the middle of a line.
+            with suppress(ValueError):  # The previous metrics process may have died after reading half a line.
                 queue, function, kind, waited, ran, usd = line[:-1].decode().split("\t")
                 counters, waits, timers = series(queue, function)
                 for counter in counters[Kind(kind)] if kind else ():
@@ -109,23 +123,26 @@ class AttemptPipe:
 def serve(
     open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None, pulses: Pulses | None = None
 ) -> int:
-    """Serve metrics and `/healthz` on `PORT` of this computer, or on `HOST:PORT`, for ever."""
+    """Serve the metrics and `/healthz` forever. `address` is either `HOST:PORT`, or `PORT` for localhost."""
     registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
     with open_queue() as queue:
-        if not queue.runtime.is_service:  # A token cannot count the whole database.
+        if not queue.runtime.is_service:  # A token does not permit counting all tasks in the database.
             registry.register(_Collector(queue))
-        if not _serve_unless_taken(address, registry, pulses):
+        if not _serve_if_port_is_free(address, registry, pulses):
             logger.warning("The metrics port %s is in use. This worker serves its metrics once it is free.", address)
-            while not _serve_unless_taken(address, registry, pulses):
+            while not _serve_if_port_is_free(address, registry, pulses):
                 time.sleep(PAUSE_SECONDS)
     return 0
 
 
 def check(address: str) -> None:
-    """Raise what `serve` would raise at its start. The port stays open until this process ends."""
-    _serve_unless_taken(address, _new_registry(), seconds=0)
+    """Raise Misconfigured if `serve` could not start on this address.
+
+    The check binds the port, which stays open until this process exits.
+    """
+    _serve_if_port_is_free(address, _new_registry(), seconds=0)
 
 
 def _new_registry() -> Any:
@@ -136,7 +153,7 @@ def _new_registry() -> Any:
     return CollectorRegistry()
 
 
-def _serve_unless_taken(
+def _serve_if_port_is_free(
     address: str, registry: Any, pulses: Pulses | None = None, seconds: float | None = None
 ) -> bool:
     from prometheus_client import start_http_server
@@ -154,7 +171,10 @@ def _serve_unless_taken(
 
 
 def _with_health(metrics: Any, pulses: Pulses | None) -> WSGIApplication:
-    """The health check reads no database: a restart would not cure an outage."""
+    """Wrap the metrics WSGI application so that it also serves `/healthz`.
+
+    The health check does not query the database, because restarting the worker would not fix a database outage.
+    """
 
     def answer(request: WSGIEnvironment, start_response: StartResponse) -> Any:
         if request["PATH_INFO"].rstrip("/") != "/healthz":
@@ -167,17 +187,17 @@ def _with_health(metrics: Any, pulses: Pulses | None) -> WSGIApplication:
 
 
 class _Collector:
-    """Yields the metrics of a queue."""
+    """A Prometheus collector that reads the numbers of tasks, replies and workers from the database."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
 
     def describe(self) -> list[Any]:
-        """Say nothing at the start, when the database may be away."""
+        """Return no metric descriptions, so that registration does not query the database, which may be down."""
         return []
 
     def collect(self) -> Iterator[Any]:
-        """Read everything anew."""
+        """Query the database and return the current metrics."""
         with untraced():
             families = list(self._families())
         return iter(families)
@@ -212,7 +232,10 @@ class _Collector:
 
 
 class Pulses:
-    """When each process was last able to run, in memory that all of them share. Create it before they fork."""
+    """Records in shared memory when each worker process was last responsive, for the health check.
+
+    Create it before forking the worker processes.
+    """
 
     def __init__(self, count: int) -> None:
         self._times = memoryview(mmap.mmap(-1, 8 * count)).cast("d")
@@ -221,7 +244,10 @@ class Pulses:
 
     @contextmanager
     def beating(self, number: int) -> Iterator[None]:
-        """Beat for the process with this number, from 1. One that has left the block is not frozen."""
+        """Update a process's timestamp every second while the `with` block runs. Process numbers start at 1.
+
+        After the block exits, the process is no longer reported as frozen.
+        """
 
         def beat(has_ended: threading.Event) -> None:
             while not has_ended.is_set():
@@ -233,7 +259,7 @@ class Pulses:
             yield
 
     def problem(self) -> str | None:
-        """Name a process that is frozen, if there is one."""
+        """Return an error message if a worker process is frozen, or None if all of them are responsive."""
         oldest = min(range(len(self._times)), key=self._times.__getitem__)
         seconds = time.monotonic() - self._times[oldest]
         return f"Worker process {oldest + 1} has been frozen for {seconds:.0f} s." if seconds > FROZEN_SECONDS else None

@@ -1,4 +1,4 @@
-"""Replay the open requests against some code without changing anything, to see whether they survive its deploy."""
+"""Replays open requests against new code as a dry run, to predict whether they would survive its deployment."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ GOES_ON: Final = "goes on"
 CANNOT_TELL: Final = "cannot tell"
 OWNER: Final = "doctor"
 NO_FENCE: Final = 0
-"""The first claim of a task has the fence 1, so no write accepts this one."""
+"""The fence of a rehearsal's claims. Real fences start at 1, so the database rejects every write with this one."""
 NO_STEP_AHEAD: Final = "no further step was found in this code, so the rest of it was not run"
 WRITES: Final = "its handler writes with its claim between steps"
 WOULD_DIFFER: Final[dict[str, str]] = {
@@ -54,7 +54,10 @@ WOULD_DIFFER: Final[dict[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """What would become of an open task. `unchecked` counts its stored steps that come after a new one."""
+    """The predicted outcome of continuing an open task with the new code.
+
+    `unchecked` is the number of stored steps that were not checked, because the code reached a new step before them.
+    """
 
     task: Task
     outcome: str
@@ -63,30 +66,33 @@ class Prediction:
 
 
 class _DryReplay(Replay):
-    """Ends the run at the first new step, or at the last stored one: the code after that has never run."""
+    """A read-only `Replay` that ends the run at the first new step or at the last stored step.
+
+    The code beyond that point has never run for this task, so it could have side effects.
+    """
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
         super().__init__(queue, attempt, threads, threads, threads, queue.settings)
         self._stored = self.stored = StoredSteps(items)
         self._last = self.stored.next_number - 1
         self.unchecked = 0
-        self.doubt: str | None = None
-        """Why the run was ended before anything could be told."""
+        self.inconclusive_reason: str | None = None
+        """The reason why no prediction is possible, if the run had to be ended early."""
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Let the handler run in this thread only as long as a step is ahead."""
+        """Stop the handler in this thread as soon as its code can no longer reach another step."""
         package = str(getattr(self._attempt.callee.handler, "__module__", "")).partition(".")[0]
         try:
             with stopping_after_steps(package, self._stop):
                 yield
         except Fenced:
-            self.doubt = WRITES
+            self.inconclusive_reason = WRITES
             raise
 
     def _stop(self) -> None:
-        if self.error is None:  # Otherwise the handler is on its way out, as at a wait.
-            self.doubt = NO_STEP_AHEAD
+        if self.error is None:  # Otherwise the handler is already unwinding, as it does at a step that waits.
+            self.inconclusive_reason = NO_STEP_AHEAD
             self.fail(handlers.Later(0))
 
     def look_up(self, step: Step) -> Waits:
@@ -97,21 +103,22 @@ class _DryReplay(Replay):
         if not items or not FIRST_STEP <= items[0].step < self._last or _is_open(items):
             self.fail(handlers.Later(0))
         step.items = items
-        yield from self._make_whole(items)
+        yield from self._load_large_values(items)
 
     def _read(self, number: int | None = None) -> list[StepItem]:
         return database_runtime(self._queue).steps_of_task(self._attempt.claim.task_id, number)
 
     def _warn(self, notes: object) -> None:
-        """The prediction says it."""
+        """Log nothing, because the `Prediction` already reports the differences from the stored steps."""
 
 
 def rehearse(
     queue: Queue, handler: handlers.Handler | App, queues: Sequence[str] | None = None
 ) -> Iterator[Prediction]:
-    """Yield a prediction for each open task of the handler's queues that has taken a step.
+    """Yield a prediction for each open task in the handler's queues that has at least one stored step.
 
-    The code between steps runs, as it does in every replay, and so do an App's functions for start and stop.
+    This runs the handler's code between steps, as every replay does. It also runs the App's `on_start` and `on_stop`
+    hooks.
     """
     worker = Worker(queue, handler, queues=queues, owner=OWNER)
     with asyncio.Runner() as loop, ThreadPoolExecutor(1, "recovery-steps") as threads:
@@ -136,7 +143,7 @@ def _open_tasks(queue: Queue, groups: Sequence[Slots]) -> Iterator[tuple[Slots, 
 async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callable[[Attempt], _DryReplay]) -> Prediction:
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
-    claim = _claim_on(task, worker.queue)
+    claim = _fake_claim(task, worker.queue)
     attempt = Attempt(claim, slots.callee_of(claim), worker.execution_state.now(), lambda: False)
     if task.function is not None and attempt.callee.name is None and attempt.callee not in slots.callees:
         return Prediction(
@@ -144,7 +151,7 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
         )
     if not attempt.callee.takes_steps:
         return Prediction(task, DIFFERS, "its handler takes no steps any more, and would start from scratch")
-    attempt.callee.guard = None  # Its stored steps were approved, and nothing new is run.
+    attempt.callee.guard = None  # Skip the approval. The stored steps were approved, and no new step runs.
     attempt.replay = replay = new_replay(attempt)
     app = copy(worker.app)
     app.calls_failure_hooks = False
@@ -153,7 +160,8 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
         loop, worker.queue, app, is_inline=False, ledger=None, on_end=lambda _: loop.call_soon_threadsafe(ended.set)
     )
     try:
-        with replay.watching():  # Behind a plain decorator, a coroutine runs in this thread, and the contexts do not.
+        # Watch this thread too. With a synchronous decorator, the coroutine runs here but `app.contexts` do not.
+        with replay.watching():
             runner.start([attempt])
             await ended.wait()
     finally:
@@ -162,8 +170,8 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
     return _prediction(task, attempt.ending, replay)
 
 
-def _claim_on(task: Task, queue: Queue) -> Claim:
-    """Return what the next claim of a task would tell its handler."""
+def _fake_claim(task: Task, queue: Queue) -> Claim:
+    """Build a fake claim with the values that the handler would receive the next time the task is claimed."""
     runtime = database_runtime(queue)
     attempt = task.attempts + (task.state != states.RUNNING)
     request = task if task.root is None else queue.task(task.root) or task
@@ -184,8 +192,8 @@ def _claim_on(task: Task, queue: Queue) -> Claim:
 
 def _prediction(task: Task, ending: Ending, replay: _DryReplay) -> Prediction:
     update = ending.update
-    if replay.doubt is not None:
-        return Prediction(task, CANNOT_TELL, replay.doubt)
+    if replay.inconclusive_reason is not None:
+        return Prediction(task, CANNOT_TELL, replay.inconclusive_reason)
     if update is not None and update.action is Action.FAIL and update.failed_step is None:
         return Prediction(task, FAILS, ending.error or "")
     notes = [note for note in dict.fromkeys(replay.stored.notes) if note.kind in DIFFERENCES]

@@ -1,7 +1,8 @@
-"""The steps of one run of a handler: stored ones are replayed, and the first new one that waits ends the run.
+"""Executes the steps of one handler run. Stored steps are replayed, and the first new step that waits ends the run.
 
-Handlers wait for the database in three ways: in their thread, in the event loop, or between two looks at a program.
-So the methods that need it yield futures, and go on when their caller has waited for each.
+A handler can wait for the database in three ways: by blocking its thread, by awaiting in the event loop, or while it
+polls a subprocess. To support all three, the methods that access the database are generators. They yield futures, and
+the caller must wait for each future before it resumes the generator.
 """
 
 from __future__ import annotations
@@ -64,14 +65,19 @@ OWN_LOCK: Final = "a step waits for a lock, and its own handler has a transactio
 CLOSE_IT: Final = "Commit before each step, and inside the function of once. Keep no transaction open in app.around."
 SUBJECTS: Final[dict[str, str]] = {StepKind.CALL: "Call to", StepKind.ASK: "Question to", StepKind.WAIT: "Wait for"}
 SHORT_OF_TIME_SHARE: Final = 0.01
-"""A step that asks for as much time as its request was sent with is always a little short of it."""
+"""The tolerance for the warning that a step asks for more time than its request has left.
+
+Without it, a step with the same `expires_in` as its request would always cause the warning.
+"""
 
 
 @dataclass(eq=False)
 class Step:
-    """A step that a run is taking. It has `items` once it is found. A new `once` has `new` instead.
+    """A step that the current run is executing.
 
-    `handled` has the exceptions that the handler is handling. With `may_be_cleanup`, nobody can tell.
+    `items` is filled in once the step is found among the stored steps. For a `once` that has not run before, `new` is
+    set instead. `handled` lists the exceptions that the handler was handling when it took the step, which identify
+    cleanup steps. `may_be_cleanup` is set if it is impossible to tell whether the step is a cleanup.
     """
 
     wanted: WantedStep
@@ -80,15 +86,16 @@ class Step:
     items: list[StepItem] = field(default_factory=list)
     new: NewStep | None = None
     returned: list[Any] = field(default_factory=list)
-    """The value of its function, as soon as that has returned."""
+    """The return value of the step's function, in a list that is empty until the function returns."""
     storing: Future[None] | None = None
     function: Callable[[], Any] | None = None
 
 
 class Replay:
-    """Takes steps one at a time. Once `waits_for` or `error` is set, the run has ended, whatever the handler does.
+    """Executes the steps of one handler run, one at a time.
 
-    The methods that take a step raise `Suspended` then, and `Stopped` in a handler that was interrupted.
+    The run is over as soon as `waits_for` or `error` is set, regardless of what the handler does next. From then on,
+    taking a step raises `Suspended`. If the handler was interrupted, taking a step raises `Stopped`.
     """
 
     def __init__(
@@ -107,29 +114,32 @@ class Replay:
         self._slot_threads = slot_threads
         self.settings = settings
         self._stored: StoredSteps | None = None
-        self._in_handlers: dict[int, tuple[Step, bool]] = {}
-        """The steps that are, were or may be cleanups, each with the `is_cleanup` that is stored for it."""
+        self._possible_cleanups: dict[int, tuple[Step, bool]] = {}
+        """The steps that are, were or may be cleanups, by step number, each with its stored `is_cleanup` flag."""
         self._last_handled: list[BaseException] = []
-        """What the handler was handling at the step that waits."""
+        """The exceptions that the handler was handling when it reached the step that has to wait."""
         self._has_warned_of_lock = False
         self._once: Step | None = None
-        """The last new one."""
+        """The most recent `once` step that was not replayed from storage."""
         self._function: Future[Any] | None = None
         self._has_ended = False
         self.waits_for: NewStep | None = None
         self.error: BaseException | None = None
         self.unfinished: BaseException | None = None
-        """The error if the handler returns now."""
+        """The error that fails the attempt if the handler returns while a step is still in progress."""
 
     def take(self, step: Step) -> list[StepItem]:
-        """Look a step up, and wait in this thread. Return its items, or none if it is a new `once`."""
+        """Look up a step, blocking this thread, and return its stored items. The list is empty for a new `once`."""
         with self.guarded():
             for future in self.look_up(step):
                 self.result_of(future)
         return step.items
 
     def look_up(self, step: Step) -> Waits:
-        """Find a step among the stored ones. A new one that waits raises Suspended. Run this in `guarded`."""
+        """Look up a step among the stored steps, and fill in its `items`. Call this inside `guarded`.
+
+        Raises Suspended if the step is new and has to wait.
+        """
         yield from self._load()
         assert self._stored is not None
         wanted = step.wanted
@@ -137,13 +147,17 @@ class Replay:
         if not items or items[0].step < FIRST_STEP:
             yield from self._begin(step, self._stored, items)
             return
-        self._remember(items[0].step, step, is_marked=items[0].is_cleanup)
+        self._track_cleanup(items[0].step, step, is_marked=items[0].is_cleanup)
         step.items = items
         if wanted.kind is not StepKind.SLEEP:
-            yield from self._make_whole(step.items)
+            yield from self._load_large_values(step.items)
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
-        """Begin a step that has not been taken in this place. A kept one is moved there, and then replayed."""
+        """Start a step that is not yet stored at the current position.
+
+        `kept` contains the items of a matching step that a retry kept from the original task, if there is one. That
+        step is moved to the current position, and the next run replays it.
+        """
         wanted = step.wanted
         number = stored.next_number
         if wanted.name is not None:
@@ -157,7 +171,7 @@ class Replay:
         if wanted.kind is StepKind.ONCE and not kept:
             yield (beginning := self._submit(self._begin_once, new))
             beginning.result()
-            self._remember(number, step, is_marked=new.is_cleanup)
+            self._track_cleanup(number, step, is_marked=new.is_cleanup)
             step.new = new
             self._once = step
             stored.next_number += 1
@@ -168,13 +182,13 @@ class Replay:
         self._last_handled = step.handled
         raise handlers.Suspended
 
-    def _remember(self, number: int, step: Step, *, is_marked: bool) -> None:
+    def _track_cleanup(self, number: int, step: Step, *, is_marked: bool) -> None:
         if is_marked or step.handled or step.may_be_cleanup:
-            self._in_handlers[number] = step, is_marked
+            self._possible_cleanups[number] = step, is_marked
 
     def _begin_once(self, new: NewStep) -> None:
-        self._repeated(lambda: store_costs(self._queue, [self._attempt]))
-        refusal = self._repeated(lambda: self._queue.runtime.begin_once(replace(self._attempt.claim), new))
+        self._with_retries(lambda: store_costs(self._queue, [self._attempt]))
+        refusal = self._with_retries(lambda: self._queue.runtime.begin_once(replace(self._attempt.claim), new))
         if refusal is not None:
             raise handlers.Failed(refusal, retryable=False)
 
@@ -184,7 +198,7 @@ class Replay:
         return max(spans, default=0.0) * (1 - SHORT_OF_TIME_SHARE) > self._attempt.claim.deadline - now
 
     def run_in_thread(self, step: Step, function: Callable[[], Any]) -> Future[Any]:
-        """Run the plain function of a new `once` in a thread of this slot, which stays taken until that has ended."""
+        """Run the synchronous function of a new `once` step in a thread. The slot stays occupied until it returns."""
 
         def run() -> None:
             try:
@@ -197,7 +211,7 @@ class Replay:
         return self._function
 
     def store(self, step: Step) -> Future[None]:
-        """Begin to store what the function of a new `once` has returned. Afterwards, the step has its `items`."""
+        """Start storing the return value of a new `once` step. When the future completes, `step.items` is set."""
         if step.storing is None:
             step.storing = self._submit(self._store, step)
         return step.storing
@@ -208,10 +222,11 @@ class Replay:
         (value,) = step.returned
         self._attempt.is_storing = True
         try:
-            self._repeated(lambda: store_costs(self._queue, [self._attempt]))  # First: no later run reports them.
+            # Store the costs first, because a replay will not report them again.
+            self._with_retries(lambda: store_costs(self._queue, [self._attempt]))
             encoded = new_steps.once_step(new.number, new.function, value, self.settings, step.function)
             new = replace(new, value=encoded.value)
-            self._repeated(lambda: self._queue.runtime.add_once(self._attempt.claim, new))
+            self._with_retries(lambda: self._queue.runtime.add_once(self._attempt.claim, new))
         except (InvalidEnvelope, Unauthorized) as refusal:
             self._stored.notes.append(StepNote(new.number, Note.NOT_STORED))
             what = f"its value of type {type_name(value)}"
@@ -223,9 +238,10 @@ class Replay:
         step.items = [StepItem(new.number, 0, new.kind, new.function, value=new.value)]
 
     def finish(self, *, has_returned: bool) -> Waits:
-        """After the handler has ended: wait for the function of `once`, and store its value, whatever else happened.
+        """Complete the last `once` step after the handler has ended, regardless of how the handler ended.
 
-        The errors of these futures do not count.
+        This waits for the step's function and stores its return value. The caller must wait for each yielded future,
+        and ignore any exception from it.
         """
         self._has_ended = True
         if self.waits_for is None:
@@ -238,27 +254,29 @@ class Replay:
             self._stored.notes.append(StepNote(self._once.new.number, Note.INTERRUPTED))
         claim = self._attempt.claim
         if has_returned and self.waits_for is None and self.error is None:
-            if claim.fence > 1 or claim.task_id != claim.idempotency_key:  # Otherwise no run came before this one.
+            if claim.fence > 1 or claim.task_id != claim.idempotency_key:  # Otherwise this is the first run.
                 with suppress(RecoveryError):
                     yield from self._load()
             if self._stored is not None:
                 self._stored.reach_end()
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
-        """Return what this run has noticed, and let go of its exceptions.
+        """Return the notes to store about this run's steps, and drop the references to the run's exceptions.
 
-        `raised` has ended the run. `anew_after` is the step whose CallFailed that is, unless it is wrapped.
+        `raised` is the exception that ended the run, if any. If it is a step's own CallFailed, not wrapped in another
+        exception, `anew_after` is the number of that step. Later cleanup steps then get a note that makes a retry take
+        them again.
         """
         notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
             self._warn(warnings)
         ending = set(map(id, (*chain_of(raised, "__context__", "__cause__"), *self._last_handled)))
-        for number, (step, is_marked) in self._in_handlers.items():
+        for number, (step, is_marked) in self._possible_cleanups.items():
             if any(id(error) in ending for error in step.handled) != is_marked:
                 notes.append(StepNote(number, Note.UNMARKED if is_marked else Note.MARKED))
             if number > (anew_after or number) and (step.may_be_cleanup or anew_after in failed_steps(step.handled)):
                 notes.append(StepNote(number, Note.CLEANUP))
-        self._in_handlers = {}
+        self._possible_cleanups = {}
         self._last_handled = []
         self._once = None
         return notes
@@ -271,32 +289,38 @@ class Replay:
         logger.warning("%s", printable(text))
 
     def skip_stored(self) -> list[list[StepItem]]:
-        """Return all stored steps, for an agent, which is resumed instead of replayed. The next step is a new one."""
+        """Return all stored steps and skip past them, so that the next step is a new one.
+
+        This is for coding agents, which resume their session instead of replaying it.
+        """
         with self.guarded():
             for future in self._load():
                 self.result_of(future)
             assert self._stored is not None
             steps = [self._stored.take(number) for number in self._stored.ahead()]
             for items in steps:
-                for future in self._make_whole(items):
+                for future in self._load_large_values(items):
                     self.result_of(future)
         return steps
 
     def result_of(self, future: Future[R]) -> R:
-        """Wait for the database, unless the handler is interrupted."""
+        """Wait for a database call's future and return its result. Raises Stopped if the handler is interrupted."""
         while not wait([future], POLL_SECONDS).done:
             self._raise_if_interrupted()
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """End the run with an error that the handler does not see, so that it cannot branch on what is not stored."""
+        """Record `error` as the run's failure, and raise Suspended to end the run.
+
+        The handler never sees the error itself. Otherwise it could branch on something that a replay cannot reproduce.
+        """
         if self.error is None and self.waits_for is None:
             self.error = error
         raise handlers.Suspended from None
 
     @contextmanager
     def guarded(self, *, is_users_code: bool = False) -> Iterator[None]:
-        """Run a part of a step. Whatever it raises ends the run."""
+        """Wrap part of a step's execution, so that any exception inside the `with` block ends the run."""
         if self.error is not None or self.waits_for is not None or self._has_ended:
             raise handlers.Suspended
         try:
@@ -304,7 +328,7 @@ class Replay:
             yield
         except (handlers.Suspended, GeneratorExit):
             raise
-        except Exception as error:  # noqa: BLE001 - the worker gets it
+        except Exception as error:  # noqa: BLE001 - the error is passed to the worker
             self.fail(error if is_users_code else self._failure_of(error))
         except BaseException as error:
             self.error = self.error or error
@@ -316,7 +340,7 @@ class Replay:
             self._attempt.interruption = Interruption("lost", error.reason)
             self._attempt.was_interrupted = True
         if isinstance(error, Mismatch):
-            remedy = RESTORE_CODE.format(task=_to_retry(self._attempt.claim))
+            remedy = RESTORE_CODE.format(task=_retry_argument(self._attempt.claim))
             return handlers.Failed(error.summary, f"{error.details} {remedy}", retryable=False)
         if isinstance(error, InvalidEnvelope | Unauthorized | Misconfigured):
             return handlers.Failed(f"a step was refused: {error}", retryable=False)
@@ -329,28 +353,38 @@ class Replay:
 
     def _load(self) -> Waits:
         if self._stored is None:
-            yield (reading := self._submit(self._repeated, self._read))
+            yield (reading := self._submit(self._with_retries, self._read))
             self._stored = StoredSteps(reading.result())
 
-    def _make_whole(self, items: list[StepItem]) -> Waits:
-        """Add the values that were left out for their size."""
+    def _load_large_values(self, items: list[StepItem]) -> Waits:
+        """Load the values that were omitted from a step's items because they were too large."""
         number = items[0].step
-        if not _is_whole(items):
-            yield (reading := self._submit(self._repeated, lambda: self._read(number)))
+        if not _has_all_values(items):
+            yield (reading := self._submit(self._with_retries, lambda: self._read(number)))
             items[:] = reading.result()
-        if not _is_whole(items):
-            raise handlers.Failed(DELETED.format(step=number, task=_to_retry(self._attempt.claim)), retryable=False)
+        if not _has_all_values(items):
+            raise handlers.Failed(
+                DELETED.format(step=number, task=_retry_argument(self._attempt.claim)), retryable=False
+            )
 
     def _read(self, number: int | None = None) -> list[StepItem]:
-        claim = replace(self._attempt.claim)  # A resumption must not change it while it is compared with its row.
+        claim = replace(self._attempt.claim)  # Use a copy, so that a resumption cannot change it during the query.
         return self._queue.runtime.steps(claim, number)
 
     def _submit(self, function: Callable[..., R], *arguments: Any) -> Future[R]:
-        """A handler that may hold a lock must not queue up behind the steps that wait for that lock."""
+        """Submit a database call to a thread pool.
+
+        A handler that has a connection checked out gets a spare thread instead of the shared pool. It may hold a lock,
+        and would deadlock if its call were queued behind steps that are waiting for that lock.
+        """
         return (self._spare_threads if has_connection(self._attempt) else self._threads).submit(function, *arguments)
 
     def _check_own_lock(self) -> None:
-        """Nobody would ever release it. Transactions that SQLAlchemy has not begun cannot be seen."""
+        """Fail the task if a step is waiting for a lock while its own handler has a transaction open.
+
+        The handler would never release such a lock. Only transactions on SQLAlchemy connections can be detected, so a
+        warning is logged if none is found.
+        """
         task = self._attempt.claim.task_id[:12]
         runtime = self._queue.runtime
         if has_transaction_on(self._attempt, None if runtime.is_service else runtime.url):
@@ -360,8 +394,8 @@ class Replay:
             self._has_warned_of_lock = True
             logger.warning("Warning: Task %s: a step waits for a lock. Check that its handler does not hold it.", task)
 
-    def _repeated(self, call: Callable[[], R]) -> R:
-        """Wait out an outage, as for a result. The keeper reports it."""
+    def _with_retries(self, call: Callable[[], R]) -> R:
+        """Run a database call, retrying until the database is available. The keeper thread logs the outage."""
         attempt = self._attempt
         while True:
             try:
@@ -375,7 +409,7 @@ class Replay:
 
 
 def current_replay() -> Replay:
-    """Return the steps of the handler that calls this. Raises Misconfigured outside of a worker."""
+    """Return the `Replay` of the running handler, creating it if necessary. Raises Misconfigured outside a worker."""
     attempt = handlers.current.get()
     if not isinstance(attempt, Attempt):
         raise Misconfigured("Only a handler that a worker runs can take steps.")
@@ -386,7 +420,7 @@ def current_replay() -> Replay:
 
 
 def value_of(item: StepItem) -> Any:
-    """Return the result of a stored step or call. Raises CallFailed."""
+    """Return the result of a stored step. Raises CallFailed if the step waited for a task that did not succeed."""
     value = json.loads(item.value or "")
     if item.task_id is None or item.state == states.DONE:
         return value
@@ -395,16 +429,20 @@ def value_of(item: StepItem) -> Any:
 
 
 def outcome_of(item: StepItem) -> dict[str, Any]:
-    """Return how a call has ended, for a program or an agent."""
+    """Return a call's task id, state, and result or failure reason as a dict, to pass to a program or an agent."""
     name = "result" if item.state == states.DONE else "reason"
     comment = {} if item.comment is None else {"comment": item.comment}
     return {"task_id": item.task_id, "state": item.state, name: json.loads(item.value or "")} | comment
 
 
-def _is_whole(items: Sequence[StepItem]) -> bool:
+def _has_all_values(items: Sequence[StepItem]) -> bool:
     return all(item.value is not None for item in items)
 
 
-def _to_retry(claim: Claim) -> str:
-    """Return the argument for `recovery retry`. A call is retried only with its request, whose id it does not know."""
+def _retry_argument(claim: Claim) -> str:
+    """Return the task id to show in a suggested `recovery retry` command.
+
+    A task that was created by `task.call` can only be retried through its root request. Its claim does not contain that
+    request's id, so the placeholder "REQUEST" is returned.
+    """
     return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]

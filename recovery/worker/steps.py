@@ -1,4 +1,4 @@
-"""What a handler gets as `task`."""
+"""The `task` argument that a handler uses to take durable steps, in its synchronous and asynchronous forms."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ NOT_AWAITED: Final = "An async handler must await each step at once. To run call
 
 
 class CallOptions(TypedDict, total=False):
-    """The options of `Queue.send` that a call takes."""
+    """The options of `Queue.send` that `task.call` also accepts."""
 
     deadline: float | datetime
     expires_in: Duration
@@ -51,21 +51,28 @@ class CallOptions(TypedDict, total=False):
 
 @dataclass
 class _Run:
-    """What `task` and all its named copies share. `place` is the handler's own thread or asyncio task."""
+    """The state shared by a handler's `task` object and the copies that `task.named()` returns.
+
+    `place` identifies the thread or asyncio task in which the handler runs.
+    """
 
     replay: Replay
     place: object
     is_in_step: bool = False
     outer_errors: set[int] = field(default_factory=lambda: set(map(id, chain_of(sys.exception(), "__context__"))))
-    """The ids of those that were being handled before the handler was called."""
+    """The ids of the exceptions that were already being handled when the handler was called."""
 
     def handled_errors(self) -> list[BaseException]:
-        """Return the exceptions that have led to the `except`, `finally` or `with` that the handler is in."""
+        """Return the exceptions that the handler is currently handling in an `except`, `finally` or `with` block."""
         return [error for error in chain_of(sys.exception(), "__context__") if id(error) not in self.outer_errors]
 
     @contextmanager
     def one_step(self, *, is_in_place: bool = True) -> Iterator[None]:
-        """Enclose a step. A handler that returns meanwhile fails."""
+        """Mark a step as in progress during a `with` block.
+
+        The run fails if another step is already in progress, if `is_in_place` is false because the step was taken from
+        another thread, or if the handler returns before the block exits.
+        """
         overlap = handlers.Failed(OUT_OF_ORDER, retryable=False)
         if self.is_in_step or not is_in_place:
             self.replay.fail(overlap)
@@ -78,8 +85,8 @@ class _Run:
             self.replay.unfinished = None
 
 
-class _Naming:
-    """The part of `task` that is the same with and without asyncio."""
+class _BaseSteps:
+    """The base class of `Steps` and `AsyncSteps`, with the methods that do not depend on asyncio."""
 
     _run: _Run
     _name: str | None = None
@@ -109,7 +116,7 @@ class _Naming:
         return wanted
 
 
-class Steps(_Naming):
+class Steps(_BaseSteps):
     """The `task` argument of a handler, whose methods are durable steps.
 
     A step that has to wait ends the current run and frees the slot. After the wait, the handler runs again from the
@@ -135,7 +142,7 @@ class Steps(_Naming):
 
         Raises CallFailed for the first task that did not succeed.
         """
-        listed = _listed(messages)
+        listed = _bounded_list(messages)
         items = self._take(partial(wanted_steps.call, self._name, listed, self._run.replay.settings)) if listed else []
         return list(map(value_of, items))
 
@@ -222,7 +229,7 @@ class Steps(_Naming):
         return step.items
 
 
-class AsyncSteps(_Naming):
+class AsyncSteps(_BaseSteps):
     """The `task` argument of an `async def` handler. It has the methods of `Steps`. Await each step immediately.
 
     Any asyncio task of the handler may run steps, as long as no two steps overlap.
@@ -239,7 +246,7 @@ class AsyncSteps(_Naming):
 
     def call_all(self, messages: Iterable[Message]) -> Coroutine[Any, Any, list[Any]]:
         """See `Steps.call_all`."""
-        if not (listed := _listed(messages)):
+        if not (listed := _bounded_list(messages)):
             return asyncio.sleep(0, [])
         wanted = partial(wanted_steps.call, self._name, listed, self._run.replay.settings)
         return self._begin(wanted, lambda items: list(map(value_of, items)))
@@ -301,7 +308,7 @@ class AsyncSteps(_Naming):
         return self._begin(partial(wanted_steps.sleep, self._name, seconds), lambda _: None)
 
     def once(self, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, Any]:
-        """See `Steps.once`. A coroutine function is awaited, and a plain one runs in a thread."""
+        """See `Steps.once`. A coroutine function is awaited, and a synchronous function runs in a thread."""
         call = partial(function, *args, **kwargs)
 
         def wanted() -> WantedStep:
@@ -315,12 +322,15 @@ class AsyncSteps(_Naming):
         result: Callable[[list[StepItem]], R],
         function: Callable[[], Any] | None = None,
     ) -> Coroutine[Any, Any, R]:
-        """Without this check, a forgotten `await` would skip a question in silence."""
+        """Return a coroutine that executes a step, and make the run fail if the handler never awaits it.
+
+        Without this check, a forgotten `await` would silently skip the step, which might be a question to a person.
+        """
         replay = self._run.replay
         failures = self._run.handled_errors()
         if replay.unfinished is not None:
             replay.fail(replay.unfinished)
-        # Behind a decorator, the handler's asyncio task did not exist yet when this object was made.
+        # If the handler has a synchronous decorator, its asyncio task did not exist when this object was created.
         self._run.place = self._run.place or _asyncio_task()
         replay.unfinished = handlers.Failed(NOT_AWAITED, retryable=False)
 
@@ -328,13 +338,13 @@ class AsyncSteps(_Naming):
             is_in_place = _asyncio_task() is self._run.place
             try:
                 with self._run.one_step():
-                    if not is_in_place:  # Tasks that were started together meet here, before any has done its work.
+                    if not is_in_place:  # Yield, so that concurrent steps are detected before any of them runs.
                         await asyncio.sleep(0)
                     items = await self._take(wanted, failures, function)
             except handlers.Stopped:
                 if is_in_place:
                     raise
-                raise handlers.Suspended from None  # At the top of another task, Stopped would end the event loop.
+                raise handlers.Suspended from None  # In another asyncio task, Stopped would end the event loop.
             return result(items)
 
         return take()
@@ -356,7 +366,7 @@ class AsyncSteps(_Naming):
                 await _result_of(replay.run_in_thread(step, function))
                 if inspect.isawaitable(step.returned[0]):
                     step.returned.append(await step.returned.pop())
-        storing = replay.store(step)  # Also if the handler has left this asyncio task behind.
+        storing = replay.store(step)  # Store the value even if the handler has abandoned this asyncio task.
         with replay.guarded():
             await _result_of(storing)
         return step.items
@@ -373,9 +383,9 @@ def _event_of(items: list[StepItem], *, with_name: bool) -> Any:
 
 
 async def _result_of(future: Future[R]) -> R:
-    """A cancellation ends the wait, and not the work."""
+    """Await a concurrent future. Cancellation stops the waiting, but does not cancel the future."""
     waiting = asyncio.wrap_future(future)
-    waiting.add_done_callback(lambda _: waiting.cancelled() or waiting.exception())  # Nobody may be left to ask.
+    waiting.add_done_callback(lambda _: waiting.cancelled() or waiting.exception())  # Mark any error as retrieved.
     return await asyncio.shield(waiting)
 
 
@@ -383,6 +393,6 @@ def _asyncio_task() -> object:
     return asyncio._get_running_loop() and asyncio.current_task()
 
 
-def _listed(messages: Iterable[Message]) -> list[Message]:
-    """One more than the limit is enough to refuse them."""
+def _bounded_list(messages: Iterable[Message]) -> list[Message]:
+    """Convert messages to a list of at most `BATCH_MAX + 1` items, which is enough to detect an oversized batch."""
     return list(islice(messages, BATCH_MAX + 1))

@@ -1,4 +1,4 @@
-"""Spans for OpenTelemetry: one for each attempt, if the program has configured an SDK."""
+"""Creates an OpenTelemetry span for each attempt, if the application has configured an OpenTelemetry SDK."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from recovery.model.traces import is_tracing
 
 
 def span(claim: Claim) -> AbstractContextManager[None]:
-    """Put a span around the call of a handler. Of an exception, it has only the class: the text may be secret."""
+    """Return a context manager that wraps a handler call in a span.
+
+    If the handler raises an exception, the span records only its class, because the message may contain secrets.
+    """
     return _span(claim) if is_tracing() else nullcontext()
 
 
@@ -21,8 +24,8 @@ def _span(claim: Claim) -> Iterator[None]:
     from opentelemetry import trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    sent_in = TraceContextTextMapPropagator().extract({"traceparent": claim.traceparent or ""})
-    sender = trace.get_current_span(sent_in).get_span_context()
+    sender_context = TraceContextTextMapPropagator().extract({"traceparent": claim.traceparent or ""})
+    sender = trace.get_current_span(sender_context).get_span_context()
     links = [trace.Link(sender)] if sender.is_valid else []
 
     attributes: dict[str, Any] = {

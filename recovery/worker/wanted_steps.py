@@ -1,7 +1,8 @@
-"""What a handler's arguments ask for, as a step to look up. Each function raises InvalidEnvelope.
+"""Builds a `WantedStep` from the arguments of each `task` method, to be looked up among the stored steps.
 
-Only what identifies a step is checked here. Its options are checked when it turns out to be new: a time that was valid
-in the first run may have passed by the second.
+Each function raises InvalidEnvelope for invalid arguments, but validates only the arguments that identify the step.
+Options are validated later, and only if the step is new, because a time that was valid in the first run may be in the
+past during a replay.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from recovery.storage.settings import Settings
 
 
 def call(name: str | None, messages: Sequence[Message], settings: Settings, *, is_single: bool = False) -> WantedStep:
-    """Return the step that calls other tasks. With `is_single`, it is `call`, and else `call_all`."""
+    """Return a step that calls other tasks. `is_single` is true for `task.call` and false for `task.call_all`."""
     if any(type(message) is not Message for message in messages):
         raise InvalidEnvelope("messages must contain only Message objects.", field="messages")
     return WantedStep(
@@ -78,7 +79,10 @@ def sleep(name: str | None, seconds: Duration) -> WantedStep:
 
 
 def once(name: str | None, function: str, arguments: str, settings: Settings, *, is_strict: bool = False) -> WantedStep:
-    """Return the step that runs a function. With `is_strict`, an unnamed one must have the stored arguments."""
+    """Return the step for `task.once`, which runs a function.
+
+    With `is_strict`, an unnamed step must have the same arguments as the stored step that it replays.
+    """
 
     def build(_: str, number: int) -> NewStep:
         new_steps.check_number(number, settings)
@@ -91,7 +95,9 @@ def once(name: str | None, function: str, arguments: str, settings: Settings, *,
 
 
 def _contents(messages: Sequence[Message], settings: Settings) -> list[str]:
-    return [content_of(listed_message(Message(each.to, each.payload), "messages", settings)) for each in messages]
+    return [
+        content_of(listed_message(Message(message.to, message.payload), "messages", settings)) for message in messages
+    ]
 
 
 def _checked_name(name: str | None) -> str | None:

@@ -1,7 +1,8 @@
-"""A worker claims tasks, calls a handler for each, and stores how it ended.
+"""The worker, which claims tasks, calls a handler for each task, and stores the outcome.
 
-Its parts are in `execution`. The `scheduler` claims tasks, the `runner` calls their handlers, the `keeper` renews their
-claims and watches their timeouts, and the `completer` stores their endings. They share a `state`.
+Its components are in the `execution` package. The `scheduler` claims tasks, the `runner` calls their handlers, the
+`keeper` renews their claims and enforces their timeouts, and the `completer` stores their outcomes. Their shared state
+is in `state`.
 """
 
 from __future__ import annotations
@@ -42,9 +43,12 @@ from recovery.worker.loop import handling_stop_signals, logger
 from recovery.worker.pool.ledger import Ledger
 
 NOTE_SECONDS: Final = 60.0
-"""How often the service notes a client that only claims."""
+"""How often the HTTP service records in the database that a client is claiming from a queue."""
 LAST_HOOKS_SECONDS: Final = 1.5
-"""After the grace and the time that a handler has to end, the parent process waits only a little longer."""
+"""How long to wait for the `on_stop` hooks before a process with a stuck handler is killed.
+
+It is short because the parent kills the process soon after the grace period and `STUCK_SECONDS` have passed.
+"""
 GEVENT_REMEDY: Final = "Call monkey.patch_all() only where the web server starts, in a module that no worker imports."
 HALF_PATCHED: Final = (
     f"gevent has patched queue but not threading, so the threads of a worker cannot wake each other. {GEVENT_REMEDY}"
@@ -72,18 +76,18 @@ class Worker(FormerWorkerMethods):
     """
 
     ledger: Ledger | None = None
-    """Set in a process that a parent replaces when it dies."""
+    """The shared-memory record of this worker's claims. It is set only if a parent process supervises the worker."""
     report_batch: Callable[[Sequence[Outcome]], object] | None = None
-    """Set in place of `report`, to get all outcomes of a transaction at once."""
+    """A callback that replaces `report` if it is set. It receives all outcomes of one transaction in a single call."""
     after_interruption: Callable[[Attempt], object] | None = None
-    """Called in the handler's thread when it has ended after a timeout, a lost claim or a stop."""
+    """A callback that runs in a handler's thread once the handler has ended after a timeout, a lost claim or a stop."""
     is_always_inline = False
-    """True to run all handlers one after the other, in the thread that calls `run`."""
+    """Whether to run all handlers sequentially in the thread that calls `run`."""
     execution_state: WorkerState
-    """What its parts share. The pool of processes also uses it, to replace a worker."""
+    """The state that the worker's components share. The process pool also uses it to replace a worker."""
     _state_class = WorkerState
     _inline_step_threads: Executor | None = None
-    """What reads and stores the steps of a handler that runs in the caller's thread. By default, other threads."""
+    """The executor that reads and stores steps when handlers run in the caller's thread. None means a thread pool."""
 
     def __init__(
         self,
@@ -175,7 +179,7 @@ class Worker(FormerWorkerMethods):
         if is_patched("queue") and not is_patched("threading"):
             if not is_inline:
                 raise Misconfigured(HALF_PATCHED)
-            warn_once(HALF_PATCHED)  # Only steps and checks before a handler need another thread.
+            warn_once(HALF_PATCHED)  # An inline worker needs other threads only for steps and gate checks.
         with _own_event_loop() as loop, _interruptible():
             if has_hooks:
                 run_to_end(loop, self._start_hooks())
@@ -201,7 +205,7 @@ class Worker(FormerWorkerMethods):
         if not self._stop_hooks:
             return
         for attempt in self.execution_state.run.attempts.copy():
-            attempt.was_interrupted = True  # A hook may close what it uses, and that failure is not its own.
+            attempt.was_interrupted = True  # If a hook closes a resource that it uses, the handler is not at fault.
         has_ended = threading.Event()
 
         async def call() -> None:
@@ -218,7 +222,7 @@ class Worker(FormerWorkerMethods):
     async def _start_hooks(self) -> None:
         for hook in self.app.start_hooks:
             if (error := await call_hooks([hook])) is not None:
-                details = f" {error}" if isinstance(error, Misconfigured) else ""  # Other texts may be secret.
+                details = f" {error}" if isinstance(error, Misconfigured) else ""  # Other messages may contain secrets.
                 raise Misconfigured(f"An on_start hook raised {handlers.origin(error)}.{details}") from error
 
     async def _serve_and_sign_off(self, *, drain: bool, once: bool) -> None:
@@ -230,7 +234,7 @@ class Worker(FormerWorkerMethods):
             await asyncio.to_thread(self._heartbeat.sign_off)
 
     async def _serve(self, scheduler: Scheduler) -> None:
-        """Run the scheduler in a thread of its own, where no handler can block it."""
+        """Run the scheduler in a dedicated thread, where no handler can block it, and wait for it to finish."""
         thread = ThreadPoolExecutor(1, "recovery-scheduler")
         ended = asyncio.wrap_future(thread.submit(scheduler.run))
         thread.shutdown(wait=False)
@@ -266,16 +270,16 @@ class Worker(FormerWorkerMethods):
         self.stop()
 
     def end_interrupted(self, claim: Claim, interruption: Interruption) -> Outcome:
-        """Deprecated: the worker stores the ending of an interrupted handler by itself."""
+        """Deprecated: the worker now stores the outcome of an interrupted handler automatically."""
         return self.store([(claim, endings.of_interruption(claim, interruption))])[0]
 
     def store(self, ended: Sequence[tuple[Claim, Ending]]) -> list[Outcome]:
-        """Deprecated: `recovery work` stores the endings of a process that has died with `store_endings`."""
+        """Deprecated: `recovery work` now calls `store_endings` to store the outcomes of a process that died."""
         return store_endings(self.queue, ended, self.execution_state.owner)
 
 
 def call_failure_hooks(worker: Worker, failures: Sequence[tuple[Exception, Claim]]) -> None:
-    """Call the failure hooks of a worker's App for attempts whose own process has died."""
+    """Call the App's `on_failure` hooks for attempts that failed because their worker process died."""
     with _own_event_loop() as loop:
         runner = Runner(loop, worker.queue, worker.app, is_inline=True, ledger=None, on_end=bool)
         if runner.failures is not None:
@@ -307,7 +311,7 @@ def _own_event_loop() -> Iterator[asyncio.AbstractEventLoop]:
     try:
         yield loop
     finally:
-        (loop if _has_running_loop() else runner).close()  # A plain handler may run below the caller's own loop.
+        (loop if _has_running_loop() else runner).close()  # The caller's own event loop may be running.
 
 
 @contextmanager
@@ -323,7 +327,10 @@ def _interruptible() -> Iterator[None]:
 
 
 def _log_failure(task: asyncio.Task[Any]) -> None:
-    """The application would otherwise learn only at its own end that its worker is gone."""
+    """Log the exception that stopped a worker running as a background asyncio task.
+
+    Without this log line, the application would not notice the failure until it left the `async with` block.
+    """
     if not task.cancelled() and (error := task.exception()) is not None:
         logger.error(
             "The worker has stopped: %s", error if isinstance(error, RecoveryError) else handlers.origin(error)

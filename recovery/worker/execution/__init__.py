@@ -1,1 +1,1 @@
-"""One process at work: it claims tasks, runs their handlers, and keeps their claims."""
+"""The components of a single worker process, which claim tasks, run their handlers, and renew their claims."""

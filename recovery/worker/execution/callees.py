@@ -1,4 +1,4 @@
-"""What a worker calls for a task: the handler of its queue, or one of the queue's task functions."""
+"""Wraps the code that a worker calls for a task, which is either a queue's handler or a task function."""
 
 from __future__ import annotations
 
@@ -15,10 +15,13 @@ from recovery.model.workflows.approvals import Guard
 
 
 class Callee:
-    """A handler or a task function with its limits. Raises Misconfigured if no payload could fit it."""
+    """A handler or a task function, together with options such as its timeout and backoff.
+
+    The constructor raises Misconfigured if a payload annotation is a type that JSON cannot be converted to.
+    """
 
     has_left_transaction = False
-    """Whether the worker has warned that it leaves a transaction open."""
+    """Whether the worker has already warned that this handler leaves a transaction open."""
 
     def __init__(self, route: Route, timeout_seconds: Duration | None) -> None:
         self.new_session = None if isinstance(route.session, bool) else route.session
@@ -30,10 +33,10 @@ class Callee:
         self.is_async = any(map(inspect.iscoroutinefunction, (self.handler, type(self.handler).__call__)))
         self.awaits_steps = self.is_async or inspect.iscoroutinefunction(inspect.unwrap(self.handler))
         self.is_program = getattr(self.handler, "runs_program", None) is True
-        """Whether it runs a program or an agent. Their attempts are costly, so a pause stops new tasks too."""
+        """Whether the handler runs a program or an agent. Those are costly, so a pause also holds back new tasks."""
         self._function = function = route.function
         self.name = None if function is None else function.name
-        """That of a task function."""
+        """The name of the task function, or None for a handler."""
         self.max_attempts = None if function is None else function.max_attempts
         self._parse: Callable[[Any], Any] | None = None
         if function is None:
@@ -49,31 +52,34 @@ class Callee:
             self._is_session_first = first == "session" or second == "claim"
 
     def unknown_parameter(self, claim: Claim) -> str | None:
-        """Name an argument of a task that only another version of the function can take, if there is one."""
+        """Return the name of an argument in the payload that this version of the function does not accept, or None."""
         return None if self._function is None else self._function._unknown_parameter(claim.payload)
 
     def call(self, claim: Claim, new_steps: Callable[[Callee], object], session: object = None) -> Any:
-        """Call it for a task. `new_steps` returns what it gets as `task`, if it takes steps."""
+        """Parse a task's payload, and call the handler or task function with it.
+
+        `new_steps` creates the `task` argument for a handler that takes steps.
+        """
         try:
             payload = claim.payload if self._parse is None else self._parse(claim.payload)
         except MismatchError as mismatch:
             summary = f"invalid payload ({mismatch.fields or 'as a whole'})"
             raise handlers.Failed(summary, mismatch.details, retryable=False) from None
-        given: dict[str, Any] = {"claim": claim} if self._wants_claim else {}
+        injected: dict[str, Any] = {"claim": claim} if self._wants_claim else {}
         if self.takes_steps:
-            given["task"] = new_steps(self)
+            injected["task"] = new_steps(self)
         if self._function is None:
-            return self.handler(payload, **given)
+            return self.handler(payload, **injected)
         if session is not None:
-            given = {"session": session} | given if self._is_session_first else given | {"session": session}
+            injected = {"session": session} | injected if self._is_session_first else injected | {"session": session}
         args, kwargs = payload
-        return self.handler(*given.values(), *args, **kwargs)
+        return self.handler(*injected.values(), *args, **kwargs)
 
 
 def _payload_parser(handler: handlers.Handler) -> Callable[[Any], Any] | None:
     """Return the function that converts a payload to the handler's annotation, or None if it takes any payload."""
     annotation = next(iter(signature_of(handler).parameters.values())).annotation
-    if get_origin(annotation) is dict:  # Whatever it names inside need not be known.
+    if get_origin(annotation) is dict:  # The dict's type arguments do not have to be resolvable.
         return None
     try:
         kind = evaluated(annotation, handler)

@@ -1,4 +1,4 @@
-"""Enters the context managers of `App.around` for an attempt. None of them can swallow an exception."""
+"""Enters the `App.around` context managers for an attempt, and prevents them from suppressing exceptions."""
 
 from __future__ import annotations
 
@@ -23,26 +23,27 @@ from recovery.worker.loop import logger
 
 
 def enter(arounds: Sequence[Around], stack: ExitStack, attempt: Attempt) -> None:
-    """Enter them for a plain handler."""
+    """Enter the `App.around` context managers for a synchronous handler, and push them onto `stack`."""
     with _recording_errors(attempt):
         for around in arounds:
-            stack.enter_context(_PassingOn(_plain(around()), attempt))
+            stack.enter_context(_NonSuppressing(_checked_sync_manager(around()), attempt))
 
 
 async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt: Attempt) -> None:
-    """Enter them for an async handler."""
+    """Enter the `App.around` context managers for an async handler, and push them onto `stack`."""
     with _recording_errors(attempt):
         for around in arounds:
             if isinstance(manager := around(), AbstractAsyncContextManager):
-                await stack.enter_async_context(_AsyncPassingOn(manager, attempt))
+                await stack.enter_async_context(_AsyncNonSuppressing(manager, attempt))
             else:
-                stack.enter_context(_PassingOn(_plain(manager), attempt))
+                stack.enter_context(_NonSuppressing(_checked_sync_manager(manager), attempt))
 
 
 def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Raise an error inside them, as a handler would, and return the context variables that they have set.
+    """Raise `error` inside the `App.around` context managers, and return the context variables that they set.
 
-    One that cannot be entered is left out: it may need `on_start`, or a real attempt.
+    This simulates a failing handler. A context manager that raises on entry is skipped, because it may depend on an
+    `on_start` hook or on a real attempt.
     """
     variables = copy_context()
     with suppress(Exception), ExitStack() as stack:
@@ -56,7 +57,10 @@ def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseExcepti
 
 
 async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Do what `pass_through` does, for an async handler."""
+    """Raise `error` inside the `App.around` context managers, and return the context variables that they set.
+
+    This is the version of `pass_through` for async handlers.
+    """
     variables = copy_context()
     with suppress(Exception):
         async with AsyncExitStack() as stack:
@@ -70,7 +74,11 @@ async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error:
 
 
 def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:
-    """Report what they have raised, unless that decides how the attempt ends. A wait or a stop comes first."""
+    """Log the exceptions from `App.around` context managers that would otherwise go unreported.
+
+    `deciding` is the exception that determined the attempt's outcome, which is normally reported as the failure
+    instead. A suspension or an interruption takes precedence over a context manager's exception.
+    """
     errors, attempt.hook_errors = attempt.hook_errors, ()
     for error in errors:
         if error is not deciding or attempt.has_sent_commit or attempt.has_own_finish:
@@ -81,17 +89,17 @@ def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> N
 
 
 @contextmanager
-def _recording_errors(attempt: Attempt, passing: object = None) -> Iterator[None]:
+def _recording_errors(attempt: Attempt, propagating: object = None) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if error is not passing:
+        if error is not propagating:
             attempt.hook_errors += (error,)
         raise
 
 
 @dataclass(frozen=True, slots=True)
-class _PassingOn:
+class _NonSuppressing:
     manager: AbstractContextManager[object]
     attempt: Attempt
 
@@ -104,7 +112,7 @@ class _PassingOn:
 
 
 @dataclass(frozen=True, slots=True)
-class _AsyncPassingOn:
+class _AsyncNonSuppressing:
     manager: AbstractAsyncContextManager[object]
     attempt: Attempt
 
@@ -116,7 +124,7 @@ class _AsyncPassingOn:
             await self.manager.__aexit__(*error)
 
 
-def _plain(manager: object) -> AbstractContextManager[object]:
+def _checked_sync_manager(manager: object) -> AbstractContextManager[object]:
     if isinstance(manager, AbstractContextManager):
         return manager
     if isinstance(manager, AbstractAsyncContextManager):

@@ -1,4 +1,4 @@
-"""Finds changes to objects that are no longer in a task's session, and so would not be stored (clause 4.26)."""
+"""Detects changes to ORM objects that were detached from a task's session, which would be lost (clause 4.26)."""
 
 from __future__ import annotations
 
@@ -14,22 +14,28 @@ if TYPE_CHECKING:
 
 
 class DetachedObjects:
-    """The ORM objects that a `close()` has detached. Unchanged ones are not kept alive."""
+    """Tracks the ORM objects that `session.close()` detached, to detect later changes to them.
+
+    Unchanged objects can still be garbage-collected.
+    """
 
     def __init__(self) -> None:
         self._states: dict[InstanceState[Any], weakref.ref[Any]] = {}
         self._accepted: dict[InstanceState[Any], tuple[object, list[object]]] = {}
-        """Each object whose changes so far are accounted for, with those changes."""
+        """Each object whose changes should not be reported as lost, with a snapshot of those changes."""
 
     def add(self, instances: Iterable[object]) -> None:
-        """Watch for further changes to the objects of a session that is about to be closed."""
+        """Start tracking the objects of a session that is about to be closed."""
         for instance in instances:
             state: Any = sa.inspect(instance)
             self._states[state] = weakref.ref(instance, partial(self._forget_if_unchanged, state))
             self._accept(state)
 
     def accept_copied(self, instances: Iterable[object]) -> None:
-        """Accept the changes that `merge` or a bulk save has copied, also of the objects that it cascades to."""
+        """Mark the changes to these objects as saved, because `merge` or a bulk save copied them into a session.
+
+        This also applies to the related objects that a merge cascades to.
+        """
         for instance in instances if self._states else ():
             state: Any = sa.inspect(instance)
             self._accept(state)
@@ -37,14 +43,14 @@ class DetachedObjects:
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Accept the changes of each object that another session has just stored through a copy."""
+        """Mark a detached object's changes as saved if another session just flushed a copy with the same changes."""
         by_key = {sa.inspect(copy).key: sa.inspect(copy) for copy in copies} if self._states else {}
         for state in self._states.copy() if by_key else ():
             if state.key in by_key and state.object is not None and _has_changes_of(by_key[state.key], state):
                 self._accept(state)
 
     def accept_all(self) -> None:
-        """Accept all changes so far, which the function has discarded on purpose."""
+        """Ignore all changes made so far, because the function discarded them deliberately with a rollback."""
         for state in self._states.copy():
             self._accept(state)
 
@@ -69,7 +75,11 @@ class DetachedObjects:
 
 
 def _has_changes_of(copy: InstanceState[Any], original: InstanceState[Any]) -> bool:
-    """Columns are compared by value. A relationship holds copies too, so it only has to be changed in both."""
+    """Whether a merged copy of an ORM object contains all changes that were made to the original.
+
+    Columns are compared by value. A relationship only has to be modified in both objects, because the copy's related
+    objects are copies too.
+    """
     changed = [attribute.key for attribute in original.attrs if attribute.history.has_changes()]
     columns = [key for key in changed if key in original.mapper.column_attrs]
     has_values = [copy.dict.get(key) for key in columns] == [original.dict.get(key) for key in columns]

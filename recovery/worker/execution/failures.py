@@ -1,4 +1,4 @@
-"""When the functions of `App.on_failure` are called, and with what (clause 4.28)."""
+"""Decides when the `App.on_failure` hooks are called, and with which arguments (clause 4.28)."""
 
 from __future__ import annotations
 
@@ -20,36 +20,39 @@ from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The arguments for the hooks, and the context variables to call them with."""
+    """The arguments for a call of the `on_failure` hooks, and the context variables to use during the call."""
 
     error: BaseException
     claim: Claim
     context: Context | None = None
-    """None if the handler has not run in this process."""
+    """The handler's context variables, or None if the handler did not run in this process."""
 
 
 class Failures:
-    """The failures of one run of a worker that has hooks.
+    """Tracks the failures that a worker must report to its `on_failure` hooks during one run.
 
-    Most are reported in the attempt's slot, while its claim is still valid. The others show only when the ending is
-    stored, such as a result that the database refuses.
+    Most failures are reported in the attempt's slot, while its claim is still valid. "Late" failures are discovered
+    only when the outcome is stored, for example if the database rejects a result.
     """
 
     def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
         self._queue = queue
         self._now = now
         self._was_final: dict[Attempt, bool] = {}
-        """Of the attempts that are reported, but not stored yet."""
+        """The `is_final` value that the hooks received, for each reported attempt whose ending is not stored yet."""
         self._in_doubt: dict[Attempt, BaseException] = {}
         self._contexts: dict[Attempt, Context | None] = {}
         self._late: deque[Failure] = deque()
 
     def keep_context(self, attempt: Attempt, variables: Context | None) -> None:
-        """Keep an attempt's context variables until its ending is stored, which may still fail it."""
+        """Save an attempt's context variables for the failure hooks, in case storing its outcome fails the task."""
         self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Return the claim with which to call the hooks now, if the attempt has failed."""
+        """Return the claim to pass to the failure hooks, or None if they should not be called now.
+
+        They are not called if the attempt did not fail, or if the outcome of its session's commit is still unknown.
+        """
         if ending.update is None:
             return None
         if attempt.has_sent_commit:
@@ -62,21 +65,27 @@ class Failures:
         return replace(attempt.claim, is_final=is_final)
 
     def _decide_if_final(self, attempt: Attempt, update: Update) -> bool:
-        """Say whether an update fails its task. Its wait is fixed here, so that the database will find the same."""
+        """Return whether an update will fail its task permanently.
+
+        This also sets the update's retry delay, so that the database reaches the same conclusion.
+        """
         claim = attempt.claim
         settings = self._queue.settings
         if update.action is not Action.FAIL:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
-        if update.delay is None and not self._queue.runtime.is_service:  # A service has a backoff of its own.
+        if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
             update.delay = settings.backoff_seconds(claim.attempt)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
         if database_time + (update.delay or 0.0) >= claim.deadline:
-            update.delay = DELAY_SECONDS_MAX  # Too late by the database's clock as well, so the reason says that.
+            update.delay = DELAY_SECONDS_MAX  # Ensure that the database also finds the retry past the deadline.
             return True
         return claim.is_last_attempt or not update.retryable
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Keep a failure for `late` unless the hooks already know all about it."""
+        """Queue a call of the failure hooks if the stored outcome is a failure that they have not seen yet.
+
+        This includes a failure that was reported as retryable but turned out to be final.
+        """
         was_final = self._was_final.pop(attempt, None)
         error = self._in_doubt.pop(attempt, None)
         context = self._contexts.pop(attempt, None)
@@ -86,28 +95,31 @@ class Failures:
             self._late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
 
     def add_without_attempt(self, error: Exception, claim: Claim) -> None:
-        """Keep the failure of a task whose handler has not run in this process. Its payload is read again."""
+        """Queue a call of the failure hooks for a task whose handler did not run in this process.
+
+        The task's payload is loaded from the database.
+        """
         self._late.append(Failure(error, _with_message(self._queue, claim)))
 
     def add_unaffordable(self, tasks: Sequence[Unaffordable], owner: str) -> None:
-        """Keep the failures of tasks whose request has spent its budget."""
+        """Queue a call of the failure hooks for each task that failed because its request had spent its budget."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
             self.add_without_attempt(handlers.Failed(task.reason), replace(bare, is_final=True))
 
     def has_late(self) -> bool:
-        """Whether `late` has anything."""
+        """Whether any failures are still waiting to be reported to the hooks."""
         return bool(self._late)
 
     def late(self) -> Iterator[Failure]:
-        """Yield each failure that is still to be reported, once."""
+        """Remove and yield each failure that is still waiting to be reported to the hooks."""
         with suppress(IndexError):
             while True:
                 yield self._late.popleft()
 
 
 def _with_message(queue: Queue, claim: Claim) -> Claim:
-    """Return a claim with the payload and the options of its task, if they can be read."""
+    """Return the claim with its task's payload and options loaded from the database, or unchanged if that fails."""
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:
             names = ("payload", "sender", "deadline", "max_attempts", "key", "title", "received_at", "carried")

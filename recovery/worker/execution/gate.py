@@ -1,4 +1,4 @@
-"""What must be stored before a handler is called: the max_attempts of its function, and an approval."""
+"""The gate that a task passes before its handler is called: store its `max_attempts`, and check its approval."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add
 def guarded(
     route: Route | FunctionRoutes, person: str | None, valid_seconds: Duration | None
 ) -> Route | FunctionRoutes:
-    """Return a route with the worker's options for approvals, where it has none of its own. Raises Misconfigured."""
+    """Return the route with the worker's approval options filled in wherever the route does not set its own.
+
+    Raises Misconfigured if `approval_valid_seconds` is set without an approver.
+    """
     if isinstance(route, Route):
         return _guarded_function(route, person, valid_seconds)
     shared = (route.approval or person, route.approval_valid_seconds or valid_seconds)
@@ -51,7 +54,10 @@ def _guarded_function(route: Route, person: str | None, valid_seconds: Duration 
 
 
 def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duration | None) -> None:
-    """Raise Misconfigured if a worker could not ask for its approvals. `valid_seconds` is the worker's own option."""
+    """Raise Misconfigured if the worker cannot request the approvals that its handlers require.
+
+    `valid_seconds` is the worker's `approval_valid_seconds` option.
+    """
     people = sorted({callee.guard.person for callee in callees if callee.guard is not None})
     if not people:
         if valid_seconds is not None:
@@ -68,57 +74,66 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
 
 
 def needs_gate(attempt: Attempt) -> bool:
-    """Whether `ending_at_gate` has anything to do."""
-    return attempt.callee.guard is not None or _lacks_own_attempts(attempt)
+    """Whether an approval must be checked, or `max_attempts` must be stored, before the attempt's handler runs."""
+    return attempt.callee.guard is not None or _must_store_max_attempts(attempt)
 
 
 def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Return how an attempt ends before its handler is called, or None if it may begin."""
+    """Store the function's `max_attempts` and check the task's approval, where necessary.
+
+    Return None if the handler may run. Otherwise return the ending to store instead of running it.
+    """
     problem = "The max_attempts of a task cannot be stored"
     try:
-        if _lacks_own_attempts(attempt) and (ending := _store_own_attempts(queue, attempt)) is not None:
+        if _must_store_max_attempts(attempt) and (ending := _store_max_attempts(queue, attempt)) is not None:
             return ending
         problem = "The approval of a task cannot be checked"
         return None if attempt.callee.guard is None else _ending_without_approval(queue, attempt, attempt.callee.guard)
     except Fenced as error:
         return Ending(Kind.LOST, None, error.reason)
-    except Exception as error:  # noqa: BLE001 - whatever it is, the handler must not run
+    except Exception as error:  # noqa: BLE001 - the handler must not run after any error
         cause = error if isinstance(error, RecoveryError) else handlers.origin(error)
         return endings.of_error(attempt.claim, handlers.WorkerProblem(f"{problem}: {cause}", began=False))
 
 
-def _lacks_own_attempts(attempt: Attempt) -> bool:
+def _must_store_max_attempts(attempt: Attempt) -> bool:
     claim = attempt.claim
     return claim.has_default_attempts and attempt.callee.max_attempts not in (None, claim.max_attempts)
 
 
-def _store_own_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Store it before the function begins, so that it also holds if this worker dies (clause 4.27)."""
-    own = attempt.callee.max_attempts or 1
+def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
+    """Store the task function's `max_attempts` in the task. Return an ending if the function must not run.
+
+    The value is stored before the function starts, so that it still applies if this worker dies (clause 4.27).
+    """
+    max_attempts = attempt.callee.max_attempts or 1
     if queue.runtime.is_service:
-        own = min(own, queue.settings.attempts_max)
+        max_attempts = min(max_attempts, queue.settings.attempts_max)
 
     def store() -> Updated | None:
-        update = Update(attempt.claim, Action.RENEW, max_attempts=own)
+        update = Update(attempt.claim, Action.RENEW, max_attempts=max_attempts)
         (answer,) = queue.runtime.exchange(Exchange(attempt.claim.owner, [update])).updated
         return None if answer.state == LOCKED else answer
 
-    answer = _until_answered(attempt, store)
+    answer = _retry_until_answered(attempt, store)
     if answer is None or attempt.interruption is not None:
         return endings.released(attempt.claim, began=False)
     if answer.lease_until is None:
         return Ending(Kind.LOST, None, answer.reason)
     attempt.renew(max(answer.fence, attempt.claim.fence), answer.lease_until, attempt.renewed_at)
     for claim in (attempt.handlers_claim, attempt.claim):
-        set_fields(claim, max_attempts=own)
-    if attempt.claim.attempt > own:  # A worker of an earlier release has used them up.
+        set_fields(claim, max_attempts=max_attempts)
+    if attempt.claim.attempt > max_attempts:  # A worker of an earlier release used up the attempts.
         return endings.failed(attempt.claim, states.ATTEMPTS_EXHAUSTED, states.ATTEMPTS_EXHAUSTED, retryable=False)
     return None
 
 
 def _ending_without_approval(queue: Queue, attempt: Attempt, guard: Guard) -> Ending | None:
-    """Return None if the claim now has an `approval`."""
-    decision = _until_answered(attempt, lambda: queue.runtime.decide_approval(replace(attempt.claim), guard))
+    """Check whether the task is approved, and return the attempt's ending if it is not.
+
+    If it is approved, set `approval` on the claim and return None.
+    """
+    decision = _retry_until_answered(attempt, lambda: queue.runtime.decide_approval(replace(attempt.claim), guard))
     if decision is not None and decision.approval is None:
         kind = Kind.SUSPENDED if decision.state in states.TASK_OPEN else Kind.PERMANENT
         return Ending(kind, None, decision.reason, stored=Updated(decision.state, attempt.claim.fence))
@@ -129,8 +144,12 @@ def _ending_without_approval(queue: Queue, attempt: Attempt, guard: Guard) -> En
     return None
 
 
-def _until_answered(attempt: Attempt, ask: Callable[[], R | None]) -> R | None:
-    """Wait out a locked row, or an outage, which the keeper reports. Return None if the attempt must end first."""
+def _retry_until_answered(attempt: Attempt, ask: Callable[[], R | None]) -> R | None:
+    """Call `ask` repeatedly until it returns something other than None, and return that value.
+
+    This retries while a row is locked or the database is unavailable. The keeper thread logs any outage. Return None if
+    the attempt is interrupted or the worker stops first.
+    """
     while not attempt.should_stop():
         try:
             if (answer := ask()) is not None:

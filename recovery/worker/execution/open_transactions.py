@@ -1,4 +1,4 @@
-"""Notices the sessions that a handler leaves in a transaction (clause 4.25), and its transactions at a step (11.6)."""
+"""Detects transactions that a handler leaves open when it ends (clause 4.25) or when it takes a step (11.6)."""
 
 from __future__ import annotations
 
@@ -34,11 +34,14 @@ NOT_SENT: Final = (
 )
 _hook_sessions: Final[ContextVar[set[Session] | None]] = ContextVar("recovery.hook_sessions", default=None)
 _senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDictionary()
-"""The attempt that has sent in each transaction. Any thread may commit it."""
+"""Maps each transaction to the attempt that sent messages in it. It is global because any thread may commit."""
 
 
 def watch_sessions() -> None:
-    """Begin to notice transactions, if the application uses the ORM. No session or engine is changed by that."""
+    """Install event listeners that track the transactions of all sessions, if the application imported the ORM.
+
+    The listeners do not modify any session or engine.
+    """
     session_class = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
     if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
         sa.event.listen(session_class, "after_transaction_create", _on_begin)
@@ -52,8 +55,8 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
         joined.notice_savepoint(transaction)
     if transaction.parent is not None:
         return
-    if (of_hook := _hook_sessions.get()) is not None:
-        of_hook.add(session)
+    if (hook_sessions := _hook_sessions.get()) is not None:
+        hook_sessions.add(session)
     elif isinstance(attempt := handlers.current.get(), Attempt):
         attempt.sessions = attempt.sessions or WeakSet()
         attempt.sessions.add(session)
@@ -62,7 +65,7 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
-    """Yield the call of each hook, and after it one that closes each session that the hook has used."""
+    """Yield a callable that runs each hook, followed by callables that close the sessions that the hook used."""
     for hook in hooks:
         sessions: set[Session] = set()
         token = _hook_sessions.set(sessions)
@@ -73,7 +76,7 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
 
 
 def expect_commit(session: Session) -> None:
-    """Record that the running handler has sent in a session's transaction."""
+    """Record that the running handler sent a message in this session, so that a missing commit causes a warning."""
     attempt = handlers.current.get()
     transaction = session.get_transaction()
     # A session that is bound to a connection need not commit: the connection may do that.
@@ -104,7 +107,11 @@ def _on_rollback(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
-    """A handler that rolls back knows that its messages are gone."""
+    """Stop tracking a transaction with sent messages, because it was committed or rolled back.
+
+    A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes the
+    warning about lost messages.
+    """
     attempt = sender() if (sender := _senders.pop(transaction, None)) else None
     if attempt is not None and attempt.uncommitted and (is_committed or not attempt.has_returned):
         attempt.uncommitted.discard(ref(transaction))
@@ -112,7 +119,7 @@ def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> N
 
 @cache
 def watch_connections() -> None:
-    """Begin to notice which connections handlers take from any pool of SQLAlchemy."""
+    """Install an event listener that tracks the connections that handlers check out of any SQLAlchemy pool."""
     sa.event.listen(sa.Pool, "checkout", _on_checkout)
 
 
@@ -123,20 +130,23 @@ def _on_checkout(_driver: object, _record: object, connection: sa.PoolProxiedCon
 
 
 def has_connection(attempt: Attempt) -> bool:
-    """Whether a handler has not given back a connection."""
+    """Whether the attempt's handler currently has a connection checked out of a pool."""
     return bool(_driver_connections(attempt))
 
 
 def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
-    """Whether a handler has a transaction that may be on this database. Behind a service, it may be any."""
+    """Whether the attempt's handler has an open transaction that may be on the database at `url`.
+
+    `url` is None if the worker connects through the HTTP service. In that case, any open transaction counts.
+    """
     return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))
 
 
 def _driver_connections(attempt: Attempt) -> list[Any]:
     while True:
-        with suppress(RuntimeError):  # Another thread of the handler has just taken one.
+        with suppress(RuntimeError):  # Retry if another thread of the handler changed the set during iteration.
             connections = [connection.dbapi_connection for connection in attempt.connections or ()]
-            return [getattr(each, "driver_connection", each) for each in connections if each is not None]
+            return [getattr(dbapi, "driver_connection", dbapi) for dbapi in connections if dbapi is not None]
 
 
 def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
@@ -155,10 +165,14 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 
 
 def check_left_open(attempt: Attempt) -> None:
-    """Warn once for each handler. Roll back what a plain one has begun, if it did not return."""
+    """Log warnings about any transactions that a handler left open, and any sent messages that it did not commit.
+
+    The warning about an open transaction is logged once per handler. If a synchronous handler did not return normally,
+    its sessions are also rolled back.
+    """
     callee = attempt.callee
     has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)
-    has_lost_finish = attempt.has_own_finish and callee.new_session is None  # The completer warns of that.
+    has_lost_finish = attempt.has_own_finish and callee.new_session is None  # The completer warns about that case.
     if attempt.uncommitted and has_succeeded and not has_lost_finish:
         logger.warning(NOT_SENT, attempt.claim.task_id[:12])
     for session in [session for session in attempt.sessions or () if session.in_transaction()]:
@@ -167,7 +181,7 @@ def check_left_open(attempt: Attempt) -> None:
             logger.warning(
                 LEFT_OPEN, f"The function {callee.name!r}" if callee.name else f"The handler of {attempt.claim.queue!r}"
             )
-        # Coroutines can share a session, and whoever has bound one to a connection owns its transaction.
+        # Skip async handlers, which can share a session, and sessions whose bound connection owns the transaction.
         if not (attempt.has_returned or callee.awaits_steps or isinstance(session.bind, sa.Connection)):
             with suppress(sa.exc.SQLAlchemyError):
                 session.rollback()

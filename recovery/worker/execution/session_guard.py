@@ -1,4 +1,7 @@
-"""The rule for a task's session: only the worker's commit or the function's own `rollback()` may end its changes."""
+"""Prevents a function with `session=True` from committing its session early or losing its changes unnoticed.
+
+A transaction with changes may be ended only by the worker's commit, or by the function's call of `session.rollback()`.
+"""
 
 from __future__ import annotations
 
@@ -57,10 +60,13 @@ _COMMITS: Final = re.compile(rf"(?is){_COMMENTS}(?:COMMIT|END)\b")
 
 
 class SessionGuard:
-    """Watches the session of one attempt while its function runs. For an AsyncSession, this is the one that it wraps.
+    """Monitors an attempt's session while its function runs, to detect forbidden commits and discarded changes.
 
-    After `remove()`, a scoped_session makes a new session. The guard watches that one too. It also makes one for each
-    inner scope, such as a nested Flask context. The function may commit those, but not drop their changes.
+    For an AsyncSession, the guard monitors the underlying synchronous session.
+
+    A scoped_session creates a new session after `remove()`, and the guard monitors that session too. A scoped_session
+    also creates a session for each inner scope, such as a nested Flask context. The function may commit these inner
+    sessions, but must not leave uncommitted changes in them.
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
@@ -80,22 +86,29 @@ class SessionGuard:
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Raise Failed if the function tried to commit. Whatever it made of that error, a retry would do the same."""
+        """Stop monitoring. If the function raised an exception after it tried to commit, raise a permanent Failed.
+
+        The function may have replaced the guard's error with its own exception, but a retry would only try to commit
+        again.
+        """
         self._stop()
         if isinstance(error, Exception):
             self._check_commits()
 
     def flush_and_stop(self) -> Session:
-        """Flush the function's changes, and return the session to commit. Raises Failed if the rule was broken."""
+        """Flush the function's changes, stop monitoring, and return the session to commit.
+
+        Raises Failed if the function tried to commit, or if any of its changes would be lost.
+        """
         self._check()
         session = self.session()
         session.flush()
-        self._check()  # The application's listeners have run.
+        self._check()  # Check again, because the flush ran the application's listeners.
         self._stop()
         return session
 
     def notice(self, session: Session) -> None:
-        """Watch a session that begins a transaction, if it comes from the function's scoped_session."""
+        """Start monitoring a session that just began a transaction, if the function's scoped_session created it."""
         if self._registry is None or not self._is_watching or session in self._inner or session in self.sessions():
             return
         if not self._registry.has():
@@ -112,12 +125,19 @@ class SessionGuard:
             )
 
     def notice_flush(self, session: Session) -> None:
-        """A helper may merge a detached object into a session of its own, and store its changes there."""
+        """Mark changes to detached objects as saved when another session flushes copies of those objects.
+
+        A helper function may merge a detached object into its own session and store the changes there.
+        """
         if session not in self.sessions():
             self._detached.accept_originals(session.dirty)
 
     def session_for_send(self) -> Session:
-        """Return the session to send in. After `remove()`, it becomes the scope's again, for later changes."""
+        """Return the session in which the function's outgoing messages should be stored.
+
+        If the function called `remove()`, the session is registered with the scoped_session again, so that later
+        changes use the same session.
+        """
         session = self.session()
         if self._registry is not None:
             with suppress(RuntimeError):  # This thread or task has no scope.
@@ -126,19 +146,22 @@ class SessionGuard:
         return session
 
     def blocks_other_writers(self) -> bool:
-        """Whether a commit by another connection would wait for the function, or make it fail, as on SQLite."""
+        """Whether the function has a transaction open on a single-writer database, such as SQLite.
+
+        If so, a commit on another connection would either wait for the function or make the function fail.
+        """
         return backend_of(self.engine).has_one_writer and any(watched.has_begun() for watched in self._watched)
 
     def unfinished_inner_sessions(self) -> list[Session]:
-        """Return the sessions of inner scopes that have ended with changes that were not committed."""
+        """Return the sessions whose inner scope, such as a nested Flask context, ended with uncommitted changes."""
         return [session for session, inner in self._inner.copy().items() if inner.is_unfinished()]
 
     def sessions(self) -> list[Session]:
-        """Return all sessions that the function has had."""
+        """Return the function's original session, and any sessions that replaced it after `remove()`."""
         return [watched.session for watched in self._watched] or [self._first]
 
     def session(self) -> Session:
-        """Return the session with the function's changes. Raises Failed if there are two."""
+        """Return the session that contains the function's changes. Raises Failed if several sessions have changes."""
         if len(self._watched) == 1:
             return self._first
         changed = [watched.session for watched in self._watched if watched.has_changes()]
@@ -173,7 +196,7 @@ class SessionGuard:
 
 
 class _WatchedSession:
-    """One session, and whether it has changes. Closing `stack` leaves the session as it was."""
+    """Instruments a session in order to track whether it has changes. Closing `stack` removes the instrumentation."""
 
     def __init__(self, session: Session, detached: DetachedObjects, stack: ExitStack) -> None:
         self.session = session
@@ -181,12 +204,12 @@ class _WatchedSession:
         self._stack = stack
         self._saw_write = False
         self._has_lost_changes = False
-        # No event tells these calls apart, or comes before `close` has forgotten the objects that are not flushed.
+        # Wrap the methods, because no event distinguishes these calls, or fires before `close` drops unflushed objects.
         self._wrap(close=self._close, reset=self._close, invalidate=self._close, merge=self._merge)
         self._wrap(merge_all=self._copy_all, bulk_save_objects=self._copy_all)
 
     def has_changes(self) -> bool:
-        """Whether anything was added, changed or written."""
+        """Whether the session has new, modified or deleted objects, or has executed a write statement."""
         session = self.session
         return bool(self._saw_write or session.new or session.deleted or any(map(session.is_modified, session.dirty)))
 
@@ -218,12 +241,16 @@ class _WatchedSession:
 
 
 class _InnerSession(_WatchedSession):
-    """The session of an inner scope."""
+    """Monitors the session that a scoped_session created for an inner scope, such as a nested Flask context."""
 
     def __init__(
         self, session: Session, scope: object, detached: DetachedObjects, forget: Callable[[], object]
     ) -> None:
-        """`forget` is called once it is closed without a loss: a batch may have a scope for each of its records."""
+        """Start monitoring the session.
+
+        `forget` is called when the session is closed without losing changes, so that the guard can drop it. A batch job
+        may open one scope per record, and the sessions would otherwise accumulate.
+        """
         super().__init__(session, detached, ExitStack())
         self._forget = forget
         self._scope = scope
@@ -231,16 +258,16 @@ class _InnerSession(_WatchedSession):
         self._listen(session, after_begin=self._after_begin, after_transaction_end=self._after_end)
 
     def stop(self) -> None:
-        """Leave the session as it was."""
+        """Remove the event listeners and method wrappers from the session."""
         self._stack.close()
 
     def is_unfinished(self) -> bool:
-        """Whether its scope has ended, and its changes were neither committed nor rolled back."""
+        """Whether the session's scope ended with changes that were neither committed nor rolled back."""
         is_running = isinstance(self._scope, asyncio.Task) and not self._scope.done()
         return self._has_lost_changes or (not is_running and self.has_changes())
 
     def has_changes(self) -> bool:
-        return self.session.is_active and super().has_changes()  # A flush that fails has rolled back, and raised.
+        return self.session.is_active and super().has_changes()  # A failed flush already rolled back and raised.
 
     def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: sa.Connection) -> None:
         if transaction.parent is None:
@@ -255,7 +282,7 @@ class _InnerSession(_WatchedSession):
             self._saw_write = False
 
     def _close(self, close: Callable[[], None]) -> None:
-        is_raising = sys.exception() not in (None, self._outer_error)  # Then the function knows of the loss.
+        is_raising = sys.exception() not in (None, self._outer_error)  # If so, the exception explains the loss.
         if self.has_changes() and not is_raising:
             if proxy_of(self.session) is None:
                 self._has_lost_changes = True
@@ -268,7 +295,7 @@ class _InnerSession(_WatchedSession):
 
 
 class _OwnSession(_WatchedSession):
-    """A session that the worker is to commit, and what its open transaction has done."""
+    """Monitors a session that the worker will commit, tracking the writes and the state of its transaction."""
 
     def __init__(
         self, session: Session, engine: sa.Engine, task_id: str, detached: DetachedObjects, stack: ExitStack
@@ -283,23 +310,26 @@ class _OwnSession(_WatchedSession):
         self._listen(session, after_begin=self._after_begin, before_commit=self._before_commit)
         self._listen(session, after_transaction_end=self._after_end)
         self._wrap(rollback=self._roll_back)
-        # If a test has bound it to a connection in a transaction, a failed attempt must undo only its own changes.
+        # If a test bound the session to a connection in a transaction, a failed attempt must undo only its own changes.
         session.join_transaction_mode = "create_savepoint"
-        if session.in_transaction():  # A context of `around` has used it.
+        if session.in_transaction():  # An `App.around` context manager already used the session.
             self._watch_connection(session.connection())
 
     def check(self) -> None:
-        """Raise Failed if the worker could not commit all that the function has changed."""
-        self._notice_driver()
+        """Raise Failed if the session was closed with changes, or if its transaction ended prematurely."""
+        self._detect_ended_transaction()
         if self._has_lost_changes or self._has_ended:
             _refuse(CLOSED if self._has_lost_changes else ENDED)
 
     def has_changes(self) -> bool:
-        """The database also knows of writes that no statement shows."""
+        """Whether the session has changes. This also asks the database, to catch writes not evident from the SQL."""
         return super().has_changes() or (self._is_connected() and self._has_written())
 
     def has_begun(self) -> bool:
-        """Whether the driver has begun its transaction. That of a test counts only once the session has written."""
+        """Whether the database driver has begun the session's transaction.
+
+        If a test bound the session to a connection, the test's transaction counts only after the session has written.
+        """
         connection = self._connection
         if connection is None or not self._is_connected() or not self.session.is_active:
             return False
@@ -308,7 +338,7 @@ class _OwnSession(_WatchedSession):
         return backend_of(connection).has_transaction(connection)
 
     def has_sent_write(self) -> bool:
-        """Whether its open transaction has written to the queue's database. Any thread may ask."""
+        """Whether the session's open transaction has written to the queue's database. Safe to call from any thread."""
         return self._saw_write and self._wrote_on is self._connection and self._is_connected()
 
     def _is_connected(self) -> bool:
@@ -319,7 +349,7 @@ class _OwnSession(_WatchedSession):
             self._watch_connection(connection)
 
     def _watch_connection(self, connection: sa.Connection) -> None:
-        if connection not in self._listened_to:  # It can come again, and no statement may be seen twice.
+        if connection not in self._listened_to:  # A connection can be reused, and must not get duplicate listeners.
             self._listened_to.add(connection)
             self._listen(connection, before_cursor_execute=self._before_statement)
             self._listen(connection, commit=self._on_commit, rollback=self._on_rollback)
@@ -327,7 +357,7 @@ class _OwnSession(_WatchedSession):
             return
         backend = backend_of(connection)
         self._connection = connection
-        if not isinstance(self.session.bind, sa.Connection):  # The transaction of a test has written before.
+        if not isinstance(self.session.bind, sa.Connection):  # A test's transaction already contains earlier writes.
             self._has_written = backend.write_check(connection)
         # With Python's sqlite3, a savepoint that came before the first write would commit at its release.
         self._stack.enter_context(backend.beginning_before_writes(connection))
@@ -335,15 +365,19 @@ class _OwnSession(_WatchedSession):
         self._stack.callback(finishing.pop, connection, None)
 
     def _before_statement(self, connection: sa.Connection, _cursor: object, statement: str, *_: object) -> None:
-        self._notice_driver()
+        self._detect_ended_transaction()
         if _COMMITS.match(statement):
             self._refuse_commit()
         if _WRITES.match(statement):
             self._saw_write = True
             self._wrote_on = connection
 
-    def _notice_driver(self) -> None:
-        """Notice an end that SQLAlchemy has not seen: by the driver's own connection, by SQL text, or by SQLite."""
+    def _detect_ended_transaction(self) -> None:
+        """Detect whether the transaction ended without SQLAlchemy noticing.
+
+        That can happen through the raw driver connection, through a SQL statement, or through SQLite's automatic
+        rollback.
+        """
         if self.has_sent_write():
             self._has_ended |= not backend_of(self._wrote_on).has_transaction(self._wrote_on)
 
@@ -386,11 +420,15 @@ def proxy_of(session: Session) -> Any:
 
 
 def roll_back_driver(connection: sa.Connection) -> None:
-    """End a transaction whose COMMIT has failed. SQLAlchemy takes it for ended, and would give it back to the pool."""
+    """Roll back the driver's connection after a failed COMMIT.
+
+    SQLAlchemy assumes that the transaction has ended, and would return the connection to the pool with the transaction
+    still open.
+    """
     if not (connection.closed or connection.invalidated):
         try:
             connection.dialect.do_rollback(connection.connection)
-        except Exception:  # noqa: BLE001 - whatever it is, the connection must not return to the pool
+        except Exception:  # noqa: BLE001 - after any error, the connection must not return to the pool
             connection.invalidate()
 
 

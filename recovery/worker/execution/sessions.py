@@ -1,4 +1,4 @@
-"""Runs a function with `session=True`: its changes and the end of its task are one transaction (clause 4.26)."""
+"""Runs functions with `session=True`, committing their changes and their result in one transaction (clause 4.26)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ if TYPE_CHECKING:
 
 
 def with_sessions(route: Route | FunctionRoutes, default: SessionFactory | None) -> Route | FunctionRoutes:
-    """Return a route whose functions with `session=True` have the App's factory. Raises Misconfigured."""
+    """Return the route with each `session=True` replaced by the App's session factory.
+
+    Raises Misconfigured if a function needs that factory and the App has none.
+    """
     if isinstance(route, Route):
         return route
     functions = {function: function for function in route.routes.values()}
@@ -56,7 +59,7 @@ def with_sessions(route: Route | FunctionRoutes, default: SessionFactory | None)
 
 
 def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
-    """Raise Misconfigured if a worker could not finish the tasks of these functions in their sessions."""
+    """Raise Misconfigured if a function needs a session, but the worker has no direct access to the database."""
     for callee in callees:
         if callee.new_session is not None and queue.runtime.is_service:
             raise Misconfigured(
@@ -66,18 +69,19 @@ def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
 
 
 def own_flask_contexts() -> list[Around]:
-    """If the worker runs inside a Flask context, return an `around` that gives each attempt another.
+    """Return a list with an `around` hook that gives each attempt its own Flask application context.
 
-    Flask-SQLAlchemy has one session for each context, so all slots would share one otherwise.
+    The list is empty unless the worker runs inside such a context. Flask-SQLAlchemy keeps one session per context, so
+    without the hook all slots would share one session.
     """
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
         return []
-    site = flask.current_app._get_current_object()
+    flask_app = flask.current_app._get_current_object()
     shared = flask.g._get_current_object()
 
     def new_context() -> AbstractContextManager[Any]:
-        context = site.app_context()
+        context = flask_app.app_context()
         context.g = shared
         return context  # type: ignore[no-any-return]
 
@@ -85,11 +89,11 @@ def own_flask_contexts() -> list[Around]:
 
 
 class Sessions:
-    """Gives each attempt a live session of its own, and commits or closes it. Any thread may use this."""
+    """Opens a separate SQLAlchemy session for each attempt, and commits or closes it afterwards. Thread-safe."""
 
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
+        """Set up session handling for a worker. The `ending_of` callback validates and encodes a function's result."""
         _ping_at_checkout()
-        """`ending_of` checks and encodes the result of an attempt."""
         self._queue = queue
         self._ending_of = ending_of
         self._checked_engines: WeakSet[sa.Engine] = WeakSet()
@@ -97,7 +101,10 @@ class Sessions:
         self._lock = threading.Lock()
 
     def call(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
-        """Call `function(session)`. For an async function, return the coroutine that does so."""
+        """Open a session, call `function(session)`, and commit the session together with the task's result.
+
+        For an async function, return a coroutine that does the same.
+        """
         if attempt.callee.awaits_steps:
             return self._call_async(attempt, new_session, function)
         session = _checked_kind(new_session(), attempt.callee)
@@ -115,7 +122,7 @@ class Sessions:
                 attempt.is_running = False
                 with turn:  # Another thread may be in the middle of a send.
                     _close(session, attempt)
-                getattr(new_session, "remove", nullcontext)()  # A scoped_session must also forget it.
+                getattr(new_session, "remove", nullcontext)()  # A scoped_session must also unregister the session.
         return result
 
     async def _call_async(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
@@ -137,7 +144,7 @@ class Sessions:
                     if not attempt.has_sent_commit and is_instance(
                         new_session, "sqlalchemy.ext.asyncio", "async_sessionmaker"
                     ):
-                        # Gathered tasks go on after a failure. Nobody would end a transaction that they begin.
+                        # Tasks in asyncio.gather keep running after a failure, and would leak any new transaction.
                         session.sync_session.autobegin = False
                     await session.run_sync(_close, attempt)
                 if hasattr(new_session, "remove"):
@@ -162,7 +169,7 @@ class Sessions:
     def _prepared(self, session: Session, attempt: Attempt) -> SessionGuard:
         try:
             bind = session.get_bind()
-            if not backend_of(bind).has_one_writer:  # A file has no server that could have restarted.
+            if not backend_of(bind).has_one_writer:  # SQLite needs no ping, because it has no server to restart.
                 attempt.session_engine = bind.engine
             if bind.engine not in self._checked_engines:
                 self._check(bind)
@@ -175,24 +182,30 @@ class Sessions:
         return attempt.session_guard
 
     def _check(self, bind: sa.Engine | sa.Connection) -> None:
-        """Use another connection, so that the session holds none while its function does slow work."""
+        """Raise Misconfigured unless the engine uses the queue's database with a supported isolation level.
+
+        The check uses a separate connection, so that the session does not hold one while its function does slow work.
+        """
         transactions = database_runtime(self._queue).transactions
         if transactions.stand_in is not None:
             _check_redirected(bind.engine, transactions.stand_in.engine)
             return
         with bind.engine.connect() as connection, connection.begin():
             if not is_same_database(connection, transactions):
-                theirs = without_secrets(bind.engine.url)
-                ours = without_secrets(transactions.engine.url)
+                session_url = without_secrets(bind.engine.url)
+                queue_url = without_secrets(transactions.engine.url)
                 raise Misconfigured(
-                    f"It is on another database ({theirs}) than the queue ({ours}). Give the worker the URL of your "
-                    "engine. In a test, use recovery.testing.redirect."
+                    f"It is on another database ({session_url}) than the queue ({queue_url}). Give the worker the "
+                    "URL of your engine. In a test, use recovery.testing.redirect."
                 )
             self._queue.on(connection)  # This refuses AUTOCOMMIT, and other isolation levels.
 
     def _commit(self, guard: SessionGuard, joined: TaskSession, attempt: Attempt, result: Any) -> None:
-        """Finish the task in the session, and commit. If the attempt was interrupted or is lost, do neither."""
-        session = guard.flush_and_stop()  # The result may have new rows, which get their ids here.
+        """Finish the task in the function's session, and commit the session.
+
+        Nothing is committed if the attempt was interrupted or its claim was lost.
+        """
+        session = guard.flush_and_stop()  # The result may refer to new rows, which get their ids in this flush.
         attempt.is_running = False
         attempt.notice_timeout()
         if attempt.was_interrupted:
@@ -230,18 +243,18 @@ class Sessions:
         result = json.loads(result_json)
         try:
             methods.finish(claim, result, then)
-        except Fenced:  # On SQLite, the function's own writes keep the worker from renewing the lease.
+        except Fenced:  # On SQLite, the function's own writes prevent the worker from renewing the lease.
             methods.finish(resume_to_finish(methods, claim), result, then)
 
 
 def _close(session: Session, attempt: Attempt) -> None:
     guard = attempt.session_guard
     attempt.session_guard = None
-    for each in [session] if guard is None else [*guard.sessions(), *guard.unfinished_inner_sessions()]:
+    for open_session in [session] if guard is None else [*guard.sessions(), *guard.unfinished_inner_sessions()]:
         try:
-            each.close()
-        except sa.exc.DBAPIError:  # Its connection was lost, and so has nothing to roll back.
-            each.invalidate()
+            open_session.close()
+        except sa.exc.DBAPIError:  # The connection was lost, so there is nothing to roll back.
+            open_session.invalidate()
 
 
 @cache
@@ -250,14 +263,14 @@ def _ping_at_checkout() -> None:
 
 
 def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
-    """Do what `pool_pre_ping` does, but only for the engine of a running function's session."""
+    """Ping a connection at checkout, like `pool_pre_ping`, but only for the running function's session engine."""
     attempt = handlers.current.get()
     engine = attempt.session_engine if isinstance(attempt, Attempt) else None
     if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):
         try:
             engine.dialect.do_ping(driver)
         except Exception as error:
-            raise sa.exc.InvalidatePoolError("The connection was lost.") from error  # The pool opens another.
+            raise sa.exc.InvalidatePoolError("The connection was lost.") from error  # The pool will reconnect.
 
 
 def _check_redirected(engine: sa.Engine, test_engine: sa.Engine) -> None:
@@ -269,7 +282,10 @@ def _check_redirected(engine: sa.Engine, test_engine: sa.Engine) -> None:
 
 
 def _checked_kind(session: Any, callee: Callee) -> Any:
-    """A plain session in a coroutine would block the event loop, while it waits for the locks of another one."""
+    """Return the session after checking that it is async for an async function, and synchronous otherwise.
+
+    A synchronous session in a coroutine would block the event loop while it waits for another session's locks.
+    """
     if not hasattr(session, "get_bind"):
         raise _unusable(callee, f"Its factory returned a {type(session).__name__}, not a session.")
     if callee.awaits_steps and not is_async(session):
@@ -282,7 +298,10 @@ def _checked_kind(session: Any, callee: Callee) -> Any:
 
 
 def _unusable(callee: Callee, problem: str) -> handlers.Postponed:
-    """No task is at fault, so none loses an attempt."""
+    """Return the exception that pauses a function because its session is misconfigured.
+
+    The task is not at fault, so it is released without using up an attempt.
+    """
     return handlers.WorkerProblem(
         f"The session of {callee.name} cannot be used. {problem}", seconds=math.inf, began=False
     )

@@ -1,4 +1,4 @@
-"""What the scheduler, the completer and the keeper share, and the log record for the end of each attempt."""
+"""The state that the scheduler, the completer and the keeper share, and the logging of attempt outcomes."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ ONE_WRITER: Final = (
     "work before the first write, and commit or close each connection before the handler returns."
 )
 LOCKED_MAX: Final = 100
-"""With more endings than this waiting for locks, the worker claims nothing."""
+"""How many endings, in addition to one per slot, may wait for locks before the worker stops claiming."""
 OUTCOME_LINE: Final = "Task %s of %s is %s after attempt %d%s"
 LOGGED_FIELDS: Final = (*TASK_FIELDS, "state", "error", "ran_seconds")
 FAILURES: Final = (Kind.FAILED, Kind.PERMANENT, Kind.LOST)
 
 task_logger: Final = lasting_logger("recovery.tasks")
-task_logger.addHandler(logging.NullHandler())  # Unless the application has a log, these records go nowhere.
+task_logger.addHandler(logging.NullHandler())  # Discard the records unless the application configures logging.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observers:
-    """Who is told what becomes of claims. `Worker` describes each."""
+    """The callbacks that are notified of claims and outcomes. They are documented in `Worker`."""
 
     report: Callable[[Outcome], object]
     report_batch: Callable[[Sequence[Outcome]], object] | None
@@ -53,7 +53,7 @@ class Observers:
     after_interruption: Callable[[Attempt], object] | None = None
 
     def report_all(self, outcomes: Sequence[Outcome]) -> None:
-        """Report the attempts that one transaction has ended."""
+        """Log the outcomes that one transaction stored, and pass them to the report callback."""
         log_outcomes(outcomes)
         if self.report_batch is not None:
             self.report_batch(outcomes)
@@ -64,43 +64,43 @@ class Observers:
 
 
 class RunState:
-    """The state of one run. Any thread may read it, and call its methods."""
+    """The state of one run of a worker. Any thread may read its attributes and call its methods."""
 
     def __init__(self) -> None:
         self.attempts: set[Attempt] = set()
-        """The scheduler adds each at its claim, and the completer removes it once its ending is stored."""
+        """The current attempts. The scheduler adds them, and the completer removes each once its ending is stored."""
         self.locked: set[Attempt] = set()
-        """The completer's endings whose row or key was locked at the last try."""
+        """The attempts whose ending could not be stored at the last try, because the task's row or key was locked."""
         self.running = 0
-        """How many slots the scheduler has given out."""
+        """The number of occupied slots."""
         self.runs_alone = self.must_drain = False
-        """What the last exchange has said about tasks that must run alone."""
+        """Whether the worker has claimed a task that must run alone, and whether it must make room for such a task."""
         self.may_be_replaced = False
-        """Whether the keeper has seen a thread outlive its timeout or its claim. Then the process takes nothing new."""
+        """Whether a handler's thread is still running after a timeout or a lost claim. If so, nothing is claimed."""
         self.is_work_announced = True
         self._wakes: SimpleQueue[None] = SimpleQueue()  # Unlike an Event, it is safe in a signal handler.
 
     def sleep(self, seconds: float) -> None:
-        """Wait until `wake` is called, or has been since the last wait."""
+        """Sleep for up to `seconds`, or until `wake` is called. Return at once if a wake-up is already pending."""
         with suppress(Empty):
             self._wakes.get(timeout=max(0.0, seconds))
 
     def wake(self) -> None:
-        """End the wait of the scheduler."""
+        """Wake the scheduler if it is sleeping, or make its next sleep return immediately."""
         if self._wakes.empty():
             self._wakes.put(None)
 
     def announce_work(self) -> None:
-        """Say that a task may have become claimable."""
+        """Notify the scheduler that a task may have become claimable."""
         self.is_work_announced = True
         self.wake()
 
 
 class WorkerState(Lifecycle):
-    """What lasts from one run of a worker to the next: its slots, and whether it stops or rests."""
+    """The worker state that persists across runs, such as the slots and whether the worker is stopping or paused."""
 
     renews_claims = True
-    """False where the queue shares one connection with the handlers, which no other thread may use meanwhile."""
+    """Whether to renew claims in the background. False if the queue shares its only connection with the handlers."""
 
     def __init__(self, queue: Queue, slots: Sequence[Slots], owner: str | None, grace_seconds: float) -> None:
         super().__init__(owner, queue.settings.clock)
@@ -111,59 +111,59 @@ class WorkerState(Lifecycle):
         self.slots_of = {name: group for group in slots for name in group.queues}
         self.slot_count = sum(group.count for group in slots)
         self.run = RunState()
-        """The current run, or the last one."""
+        """The state of the current run, or of the most recent run."""
         self.wake_delay = WakeDelay()
         self.is_retiring = False
         self.stop_reason = WORKER_STOPPED
-        """What the history says of the tasks that a stop interrupts."""
+        """The reason that is recorded in the history of tasks that are interrupted because the worker stops."""
         self.tasks_left: float = math.inf
         """How many more tasks the worker may claim."""
         self.limited_queues: set[str] = set()
-        """The queues that had limits when the worker last asked for their tasks."""
+        """The queues that had limits when the worker last tried to claim from them."""
         self.rest_until = self.gap_ended_at = -math.inf
         self._checked_at = (self.now(), self.wall_time())
         self._error: Exception | None = None
 
     def begin(self, run: RunState) -> None:
-        """Make a run the current one. The time since the last one is no gap."""
+        """Make `run` the current run, and reset the timer that detects whether the process was suspended."""
         self.run = run
         self._checked_at = (self.now(), self.wall_time())
 
     def stop(self) -> None:
-        """Claim nothing more, and let the run end."""
+        """Stop claiming tasks, and wake the scheduler so that it can finish the run."""
         super().stop()
         self.run.wake()
 
     def retire(self) -> None:
-        """Stop, so that a new process takes over."""
+        """Stop the worker, and mark its process to be replaced by a new one."""
         self.is_retiring = self.is_retiring or not self.stopping
         self.stop()
 
     def abort(self, error: Exception) -> None:
-        """Stop, and keep an error that another try would not cure for `raise_if_aborted`."""
+        """Stop the worker because of an unrecoverable error. `raise_if_aborted` raises the error later."""
         self._error = self._error or error
         self.stop()
 
     def raise_if_aborted(self) -> None:
-        """Raise the first error that `abort` got, once."""
+        """Raise and clear the first error that was passed to `abort`, if there is one."""
         error, self._error = self._error, None
         if error is not None:
             raise error
 
     def exit_at_second_signal(self, number: int) -> None:
-        if self.is_retiring:  # It is stopping already, but this is the first signal.
+        if self.is_retiring:  # The worker is already stopping, but this is the first signal.
             self.is_retiring = False
             self.stopping_since = time.monotonic()
         super().exit_at_second_signal(number)
 
     def connection_lost(self, error: RecoveryError) -> None:
-        is_news = self.lost_since is None
+        is_new_outage = self.lost_since is None
         super().connection_lost(error)
-        if is_news and type(error) is Busy and self.queue.runtime.url.get_backend_name() == "sqlite":
+        if is_new_outage and type(error) is Busy and self.queue.runtime.url.get_backend_name() == "sqlite":
             logger.warning(ONE_WRITER)
 
     def callee_of(self, claim: Claim) -> Callee:
-        """Return what to call for a task."""
+        """Return the handler or task function to call for a claimed task."""
         return self.slots_of[claim.queue].callee_of(claim)
 
     def is_stopping(self) -> bool:
@@ -171,33 +171,41 @@ class WorkerState(Lifecycle):
         return self.stopping
 
     def is_past_grace(self, by_seconds: float = 0.0) -> bool:
-        """Whether the handlers that still run must be interrupted."""
+        """Whether the worker is stopping and its grace period expired at least `by_seconds` ago."""
         return self.stopping and time.monotonic() - self.stopping_since >= self._grace_seconds + by_seconds
 
     def may_claim(self) -> bool:
-        """Whether the worker neither stops nor rests after a gap."""
+        """Whether the worker may claim tasks. It may not while stopping, or shortly after a suspension or an outage."""
         return not self.stopping and self.now() >= self.rest_until
 
     def has_open(self) -> bool:
-        """Whether a task is open, even if another worker has it or it can only be claimed later."""
+        """Whether the worker's queues have an open task, even one that is delayed or claimed by another worker."""
         return self.queue.has_open(self.queues)
 
     def now(self) -> float:
-        """Monotonic time in seconds."""
+        """Return the monotonic time in seconds."""
         return time.monotonic() if self._clock is None else self._clock.now
 
     def wall_time(self) -> float:
-        """Seconds since the epoch."""
+        """Return the wall-clock time in seconds since the epoch."""
         return super().now()
 
     def notice_gap(self, expected_seconds: float) -> None:
-        """Notice that this process was suspended. Only the wall clock runs on while a computer sleeps."""
+        """Detect whether this process was suspended, by measuring the time since the previous check.
+
+        Any time beyond `expected_seconds` is passed to `after_gap`. The wall clock is checked as well, because the
+        monotonic clock stops while a computer sleeps.
+        """
         before, self._checked_at = self._checked_at, (self.now(), self.wall_time())
         seconds = max(self._checked_at[0] - before[0], self._checked_at[1] - before[1])
         self.after_gap(seconds - (expected_seconds if self._clock is None else PAUSE_SECONDS))
 
     def after_gap(self, seconds: float) -> None:
-        """Renew all claims, and claim nothing new for half a lease, so that other workers can resume theirs."""
+        """Recover from a suspension or a database outage, if it lasted longer than a third of the lease.
+
+        The worker renews all its claims. It also claims nothing new for half a lease, so that other workers have time
+        to resume their own tasks.
+        """
         lease_seconds = self.queue.settings.lease_seconds
         if seconds > lease_seconds / 3:
             self.gap_ended_at = self.now()
@@ -205,7 +213,7 @@ class WorkerState(Lifecycle):
 
 
 def log_outcomes(outcomes: Sequence[Outcome]) -> None:
-    """Log a failure as a warning, and any other end as information."""
+    """Log each outcome, at WARNING level for a failure and at INFO level otherwise."""
     wants_all = task_logger.isEnabledFor(logging.INFO)
     for outcome in outcomes:
         has_failed = outcome.kind in FAILURES or outcome.state == FAILED
@@ -217,7 +225,7 @@ def log_outcomes(outcomes: Sequence[Outcome]) -> None:
             ending = f": {one_line(outcome.error)}" if outcome.error else ""
             values = (outcome.task_id[:12], subject, outcome.state, outcome.attempt, ending)
             fields = {name: getattr(outcome, name) for name in LOGGED_FIELDS} | {"outcome": outcome.kind.value}
-            try:  # The application's record factory and filters run here. `extra=` would refuse a name that they set.
+            try:  # The application's record factory and filters run here. `extra=` would reject a field that they set.
                 record = task_logger.makeRecord(task_logger.name, level, __file__, 0, OUTCOME_LINE, values, None)
                 vars(record).update(carried_fields(outcome.carried) | fields)
                 task_logger.handle(record)

@@ -1,1 +1,1 @@
-"""The processes of `recovery work`."""
+"""The pool of worker processes that `recovery work` runs and supervises."""

@@ -1,4 +1,4 @@
-"""The claims of a worker process, in memory that its parent reads after the process has died (clause 4.15)."""
+"""Records a worker process's claims in shared memory, so that its parent can read them if it dies (clause 4.15)."""
 
 from __future__ import annotations
 
@@ -17,18 +17,21 @@ from recovery.worker.pool.processes import Note
 
 FREE, CLAIMED, BEGAN = range(3)
 CLAIM: Final = struct.Struct("=64s129p129p256p129pqId")
-"""Task id, owner, queue, message id, function, fence, attempt, and the backoff in seconds (-1: the setting)."""
+"""A claim's layout: task id, owner, queue, message id, function, fence, attempt, backoff seconds (-1 for default)."""
 INTERRUPTION: Final = struct.Struct("=9p200p")
 COST: Final = struct.Struct("=d")
-"""What the handler has reported with `report_cost`, or -1."""
+"""The cost that the handler reported with `report_cost`, or -1 if it reported none."""
 COST_OFFSET: Final = 1 + CLAIM.size + INTERRUPTION.size
 RECORD_BYTES: Final = COST_OFFSET + COST.size
 LEDGER_BYTES: Final = 3 * SLOTS_MAX * RECORD_BYTES
-"""There is also room for endings that are not stored yet. Pages that are never written take no memory."""
+"""The ledger's size, including room for ended attempts that are not stored yet. Unwritten pages use no memory."""
 
 
 class Ledger:
-    """One record for each attempt. Its first byte is written last, so a kill leaves no half of a claim."""
+    """A table in shared memory with one record for each of the worker's current attempts.
+
+    A record's status byte is written last, so a process that is killed never leaves a partially written claim.
+    """
 
     def __init__(self, note: Note) -> None:
         self._note = note
@@ -57,11 +60,11 @@ class Ledger:
         self._memory[offset] = CLAIMED
 
     def begin(self, attempt: Attempt) -> None:
-        """Record that the handler is called now."""
+        """Record that the attempt's handler is about to be called."""
         self._memory[attempt.ledger_offset] = BEGAN
 
     def interrupt(self, attempt: Attempt, interruption: Interruption) -> None:
-        """Record why a handler has to end."""
+        """Record why the attempt's handler is being interrupted."""
         with self._lock:
             if attempt.ledger_offset >= 0:  # Otherwise its record may belong to another attempt by now.
                 texts = (interruption.kind.encode(), interruption.reason.encode())
@@ -73,7 +76,7 @@ class Ledger:
                 COST.pack_into(self._memory, attempt.ledger_offset + COST_OFFSET, usd)
 
     def remove(self, attempt: Attempt) -> None:
-        """Forget an attempt whose ending is stored."""
+        """Free an attempt's record after its outcome has been stored in the database."""
         with self._lock:
             self._memory[attempt.ledger_offset] = FREE
             self._free.append(attempt.ledger_offset)
@@ -82,7 +85,7 @@ class Ledger:
 
 @dataclass(frozen=True)
 class Record:
-    """An attempt of a process that has died."""
+    """An attempt that was read from the ledger of a dead worker process."""
 
     claim: Claim
     began: bool
@@ -92,7 +95,10 @@ class Record:
 
 
 def endings_after_death(ledger: bytes, cause: str) -> Iterator[tuple[Claim, Ending]]:
-    """Yield what becomes of the tasks of a dead process. `cause` is empty if it was told to end."""
+    """Yield each claim in a dead process's ledger, together with the ending to store for it.
+
+    `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
+    """
     records = list(_read(ledger))
     is_alone = sum(record.began for record in records) == 1
     for record in records:

@@ -1,4 +1,4 @@
-"""A pool of worker processes, with the purge and the server of the metrics beside them."""
+"""A pool of worker processes, plus optional processes that delete old tasks and serve metrics."""
 
 from __future__ import annotations
 
@@ -44,12 +44,16 @@ OBJECTS_PER_SLOT: Final = 40
 PURGE_SECONDS: Final = 60.0
 RECEIPTS_SECONDS: Final = 3_600.0
 HANDOVER_BYTES: Final = 16_000_000
-"""Pages that are never written take no memory."""
+"""The size of the buffer in which a process passes state to its replacement. Unwritten pages use no memory."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PoolConfig:
-    """`concurrency` is the number of processes. What `Worker` has under the same name applies to each of them."""
+    """The configuration of a `WorkerPool`.
+
+    `concurrency` is the number of worker processes. Fields that have the same name as a `Worker` option apply to each
+    process.
+    """
 
     grace_seconds: float
     queues: tuple[str, ...] | None = None
@@ -62,41 +66,46 @@ class PoolConfig:
     drain: bool = False
     once: bool = False
     owner: str | None = None
-    """With several processes, each adds its number."""
+    """The worker name. If there are several processes, each appends its number to this name."""
     reload: bool = False
     """Whether a process is replaced when the user's code changes."""
     purges: bool = False
-    """Whether a further process deletes old tasks every minute, and the first one after `drain` or `once`."""
+    """Whether to delete old tasks.
+
+    A separate process deletes them every minute. With `drain` or `once`, the first worker also does so before it exits.
+    """
     metrics_address: str | None = None
     max_tasks: int | None = None
-    """After how many tasks a process is replaced."""
+    """The number of tasks after which a process is replaced."""
     logs_json: bool = False
     is_app: bool = False
-    """Whether the handler is an App, whose failure hooks are called after its process has died."""
+    """Whether the handler is an App. If so, its failure hooks are called when a worker process dies."""
 
 
 class Reporter(Protocol):
-    """Tells the user what one process of a pool does."""
+    """The interface through which a process in the pool reports its progress to the user."""
 
     def attempts_ended(self, outcomes: Sequence[Outcome]) -> None:
-        """Their endings are stored."""
+        """Report attempts whose outcomes were just stored in the database."""
 
     def drain_began(self, queue: Queue, names: Sequence[str]) -> None:
-        """The pool works until these queues have no open task. Only its first process says so."""
+        """Report that the pool will run until the named queues have no open tasks. Only process 1 calls this."""
 
     def load_failed(self, error: Misconfigured) -> None:
-        """The handler cannot be loaded, and the process waits for a change of the code."""
+        """Report that the handler could not be loaded, and that the process is waiting for the code to change."""
 
     def code_changed(self, file: Path) -> None:
-        """The process will be replaced."""
+        """Report that a source file changed, and that the process will therefore be replaced."""
 
 
 class WorkerPool:
-    """Runs workers in processes of their own, and ends the attempts of those that die.
+    """Runs each worker in a separate process. If a process dies, the pool fails or releases its tasks.
 
-    Each process calls these functions for itself, so the user's code is never imported in the parent. A worker process
-    calls `load_app(is_first)` before `open_queue`, because an App may name the database. If connecting `needs_app`, the
-    first worker deletes old tasks itself, so that no other process has to import the App every minute.
+    The callbacks passed to the constructor run in the child processes, so the parent never imports the user's code. A
+    worker process calls `load_app(is_first)` before `open_queue`, because the App may specify the database.
+
+    `needs_app` returns whether the App must be imported in order to connect to the database. In that case, the first
+    worker deletes old tasks itself, so that no separate process has to import the App every minute.
     """
 
     def __init__(
@@ -121,17 +130,20 @@ class WorkerPool:
         self._pulses = None if config.metrics_address is None else metrics.Pulses(config.concurrency)
         self._has_begun = mmap.mmap(-1, 1)
         self._has_failed = mmap.mmap(-1, 1)
-        """Whether a task has failed for good. Shared by all processes, also those that die."""
+        """Whether any task has failed permanently. The flag is in shared memory, so it survives a process's death."""
 
     def run(self) -> int:
-        """Work until a signal comes or nothing is left to do, and return the exit code. Raises Misconfigured."""
+        """Run the pool until a stop signal arrives or no work is left, and return the exit code.
+
+        Raises Misconfigured if the workers cannot run with this configuration.
+        """
         _refuse_greenlets()
         config = self._config
         code = Processes(self._jobs(), grace_seconds=config.grace_seconds, once=config.once).run()
         return code or int(config.drain and self._has_failed[0])
 
     def check(self, queue: Queue) -> None:
-        """Raise what a worker would raise at its start. This imports the user's code."""
+        """Create a worker without running it, to raise any configuration errors. This imports the user's code."""
         self._new_worker(queue, 1)
 
     def _jobs(self) -> list[Job]:
@@ -156,7 +168,7 @@ class WorkerPool:
         reporter = self._make_reporter()
         with ExitStack() as stack:
             try:
-                self._imported(partial(self._load_app, number == 1))
+                self._import_user_code(partial(self._load_app, number == 1))
             except Misconfigured as error:
                 return self._wait_for_fix(error, reporter)
             queue = stack.enter_context(self._open_queue())
@@ -174,8 +186,8 @@ class WorkerPool:
             worker.chores.deletes_early = number == 1 and not config.purges
             worker.on_stuck = partial(_kill_process, worker)
             worker.execution_state.tasks_left = config.max_tasks or math.inf
-            if worker.execution_state.slot_count == 1:  # With more, a program may belong to any attempt.
-                worker.after_interruption = partial(_end_programs, worker)
+            if worker.execution_state.slot_count == 1:  # With more slots, a subprocess could belong to any attempt.
+                worker.after_interruption = partial(_kill_leftover_programs, worker)
                 _keep_one_connection(queue)
             if config.max_tasks:
                 stack.enter_context(_handing_over(worker, self._handovers[number - 1]))
@@ -185,7 +197,7 @@ class WorkerPool:
             _collect_garbage_rarely(sum(slots.count for slots in worker.slots))
             try:
                 worker.run(drain=config.drain, once=config.once)
-            except NO_ANSWER:  # An outage has outlasted the grace. If nobody asked for this stop, the pool goes on.
+            except NO_ANSWER:  # An outage outlasted the grace period. A retiring process is still replaced.
                 if not worker.execution_state.is_retiring:
                     raise
             note.take()
@@ -193,10 +205,10 @@ class WorkerPool:
             if state.is_retiring or (state.tasks_left <= 0 and not state.stopping):
                 return REPLACE
             if number == 1 and not (state.stopping or queue.runtime.is_service):
-                self._see_to_old_tasks(worker)
+                self._clean_up_old_tasks(worker)
         return 0
 
-    def _see_to_old_tasks(self, worker: Worker) -> None:
+    def _clean_up_old_tasks(self, worker: Worker) -> None:
         if self._config.purges:
             worker.chores.purge()
         elif self._config.drain:
@@ -211,17 +223,17 @@ class WorkerPool:
         return REPLACE
 
     def _load(self, queue: Queue) -> Handler | App:
-        handler = self._imported(partial(self._make_handler, queue))
+        handler = self._import_user_code(partial(self._make_handler, queue))
         if isinstance(handler, App):
             handler.database.served = queue
         return handler
 
-    def _imported(self, load: Callable[[], R]) -> R:
+    def _import_user_code(self, load: Callable[[], R]) -> R:
         try:
             loaded = load()
-        finally:  # The import itself may have failed, because gevent has replaced the threads under it.
+        finally:  # Check after a failed import too, because gevent's patching may have caused the failure.
             _refuse_greenlets()
-        if self._config.logs_json:  # Again, because the application may have set up its own logging.
+        if self._config.logs_json:  # Repeat this, because the application may have configured its own logging.
             log_as_json()
         keep_warnings_visible()
         return loaded
@@ -244,13 +256,16 @@ class WorkerPool:
         )
 
     def _after_death(self, number: int, ledger: bytes, cause: str) -> int:
-        """End the attempts of a process that has died. `cause` is empty if it was told to end."""
+        """Fail or release the tasks of a worker process that died.
+
+        `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
+        """
         ended = list(endings_after_death(ledger, cause))
         if ended or not cause:
             with self._open_queue() as queue:
                 if ended:
                     self._end_attempts(queue, ended)
-                if not cause:  # It could not sign off, and no successor takes its name.
+                if not cause:  # The process could not deregister itself, and no new process will reuse its name.
                     with suppress(RecoveryError):
                         queue.forget_worker(self._owner_of(number))
         return 0
@@ -263,7 +278,7 @@ class WorkerPool:
             for (claim, _), outcome in zip(ended, outcomes, strict=True)
             if outcome.kind is Kind.FAILED or outcome.state == FAILED
         ]
-        # An App sets up its log when it is imported, and is told of the failures that its own process could not report.
+        # Import the App before logging, because the import configures its logging. Its failure hooks are called below.
         app = self._load(queue) if self._config.is_app and failures else None
         log_outcomes(outcomes)
         if isinstance(app, App) and app.has_failure_hooks():
@@ -286,7 +301,10 @@ def _refuse_greenlets() -> None:
 
 @contextmanager
 def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
-    """Let the process that follows after `max_tasks` go on with this one's pauses, and sweep when that is due."""
+    """Pass a worker's pauses and its next sweep time on to the process that replaces it after `max_tasks`.
+
+    The predecessor's state is loaded on entry, and this worker's state is saved on exit.
+    """
     healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
     if data := note.take():
         earlier, worker.chores.sweep_at = pickle.loads(data)
@@ -299,13 +317,20 @@ def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
 
 
 def _keep_one_connection(queue: Queue) -> None:
-    """With one slot, only chores ever need a second one. Idle, it would use up the server's connections."""
+    """Make a single-slot worker keep only one PostgreSQL connection open.
+
+    Such a worker needs a second connection only for periodic maintenance. Keeping that connection idle would waste one
+    of the server's limited connections.
+    """
     if queue.runtime.url.get_backend_name() == "postgresql":
         database_runtime(queue).transactions.keeps_one_connection = True
 
 
-def _end_programs(worker: Worker, attempt: Attempt) -> None:
-    """Kill what an interrupted attempt has left running. The process may rely on it, as on a pool, so replace that."""
+def _kill_leftover_programs(worker: Worker, attempt: Attempt) -> None:
+    """Kill any subprocesses that an interrupted attempt left running, and then replace the worker process.
+
+    The worker process is replaced because it may depend on the killed subprocesses, for example in a process pool.
+    """
     state = worker.execution_state
     if not state.stopping and kill_programs(state.now() - attempt.began_at):
         logger.warning("An interrupted attempt has left programs running. They are killed, and its process replaced.")
@@ -313,20 +338,20 @@ def _end_programs(worker: Worker, attempt: Attempt) -> None:
 
 
 def _kill_process(worker: Worker, *_: object) -> None:
-    """End a process whose handler does not end. The parent then ends its attempts."""
+    """Kill this worker process because a handler is stuck. The parent process then fails or releases its tasks."""
     worker.call_stop_hooks_now()
     os.killpg(0, signal.SIGKILL)
 
 
 def _retire_on_change(worker: Worker, reporter: Reporter) -> None:
-    """Let a new process take over as soon as the user's code changes."""
+    """Wait until the user's code changes, and then stop the worker so that a new process replaces it."""
     reporter.code_changed(reloading.wait_for_change())
     worker.execution_state.retire()
 
 
 def _collect_garbage_rarely(slot_count: int) -> None:
-    gc.freeze()  # What was imported stays for good, and each full collection would walk all of it.
-    if gc.get_threshold()[0]:  # Collect only when more objects are new than a full set of slots accounts for.
+    gc.freeze()  # Imported objects live forever, so exclude them from every full collection.
+    if gc.get_threshold()[0]:  # Raise the threshold by the number of objects that busy slots keep alive.
         gc.set_threshold(gc.get_threshold()[0] + OBJECTS_PER_SLOT * slot_count)
 
 
@@ -338,8 +363,8 @@ def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool]
     def purge(_: Note) -> int:
         if is_skipped():
             return 0
-        with open_queue() as queue, suppress(*NO_ANSWER):  # In a minute, it goes on.
-            if queue.runtime.is_service:  # That was not known before the App was imported.
+        with open_queue() as queue, suppress(*NO_ANSWER):  # The next purge continues in a minute.
+            if queue.runtime.is_service:  # This is only known once the App has been imported.
                 return 0
             transactions = database_runtime(queue).transactions
             maintenance.purge_tasks(transactions, queue.settings, lambda _: None, yields=True)

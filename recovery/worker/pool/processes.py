@@ -1,8 +1,11 @@
-"""Run jobs in processes of their own, start them again when they die, and end them with this one.
+"""A process supervisor that runs jobs in child processes, restarts them if they die, and stops them when it exits.
 
-Each process leads a group, which has what it starts in turn. It gets no input, and no signal from the terminal: this
-process passes on the first one, and kills the groups at the second. If this process dies, however it dies, the others
-notice at once that the pipe from it has ended, and kill themselves.
+Each child leads its own process group, which also contains any subprocesses that the child starts. Children have no
+standard input and receive no signals from the terminal. At the first stop signal, the supervisor sends them SIGTERM. At
+the second, it kills their process groups.
+
+If the supervisor dies for any reason, its end of a pipe closes. The children detect that immediately and kill
+themselves.
 """
 
 from __future__ import annotations
@@ -29,46 +32,46 @@ from recovery.worker.loop import SIGNALS, logger, stop_signals
 
 POLL_SECONDS: Final = 0.2
 LOOK_SECONDS: Final = POLL_SECONDS
-"""Its name in earlier releases."""
+"""The name of `POLL_SECONDS` in earlier releases."""
 RESTART_SECONDS: Final = 1.0
 AFTER_DEATH_SECONDS: Final = 20.0
-"""How long it may take during a stop to end the attempts of a process, which can need an import of the application."""
+"""How long `Job.after_death` may run during a shutdown. It may have to import the application first."""
 KILL_SECONDS: Final = 4.0
-"""How long the processes may take to end after their grace."""
+"""How long after the grace period the remaining processes are killed."""
 LAST_SECONDS: Final = 2.0
-"""How long it may take to give tasks back after a second signal."""
+"""How long the supervisor waits for tasks to be released after a second stop signal."""
 UNUSABLE: Final = 78
-"""The exit code for a database or an option that cannot be used: to start again would not help."""
+"""The exit code for an unusable database or option, where restarting the process would not help."""
 REPLACE: Final = 75
-"""The exit code of a process that wants a new one to take over."""
+"""The exit code with which a process asks to be replaced by a new one."""
 NOTE_BYTES: Final = 4_096
 LENGTH: Final = struct.Struct("=I")
 
 
 class Note:
-    """Bytes that a process leaves behind, whatever ends it."""
+    """A shared-memory buffer whose contents stay readable after the process that wrote them exits or is killed."""
 
     def __init__(self, size_bytes: int = NOTE_BYTES) -> None:
         self._size_bytes = size_bytes
         self.memory = mmap.mmap(-1, size_bytes + LENGTH.size)  # Shared with the processes that are forked.
 
     def set_length(self, length: int) -> None:
-        """Say how much of `memory` is in use."""
+        """Set how many bytes of `memory` are in use."""
         self.memory[self._size_bytes :] = LENGTH.pack(length)
 
     def write(self, data: bytes) -> None:
-        """Replace what is noted."""
+        """Replace the buffer's contents with `data`."""
         self.take()
         self.memory[: len(data)] = data
         self.set_length(len(data))
 
     def read(self) -> bytes:
-        """Return what was noted last."""
+        """Return the buffer's contents."""
         (length,) = LENGTH.unpack_from(self.memory, self._size_bytes)
         return self.memory[:length]
 
     def take(self) -> bytes:
-        """Return what was noted last, and forget it."""
+        """Return the buffer's contents, and clear the buffer."""
         data = self.read()
         self.set_length(0)
         self.memory[: len(data)] = bytes(len(data))
@@ -76,62 +79,69 @@ class Note:
 
 
 def write_lines(descriptor: int, lines: Iterable[bytes]) -> None:
-    """Write lines in few pieces, each so short that a pipe does not mix it with those of other processes."""
-    pieces = [bytearray()]
+    """Write lines to a file descriptor in chunks of up to `PIPE_BUF` bytes, without splitting a line between chunks.
+
+    A pipe handles writes of that size atomically, so they are not interleaved with the output of other processes.
+    """
+    chunks = [bytearray()]
     for line in lines:
-        if len(pieces[-1]) + len(line) > select.PIPE_BUF:
-            pieces.append(bytearray())
-        pieces[-1] += line
-    for piece in pieces:
-        while piece:
-            del piece[: os.write(descriptor, piece)]
+        if len(chunks[-1]) + len(line) > select.PIPE_BUF:
+            chunks.append(bytearray())
+        chunks[-1] += line
+    for chunk in chunks:
+        while chunk:
+            del chunk[: os.write(descriptor, chunk)]
 
 
 @dataclass(eq=False)
 class Job:
-    """What one process does: it calls `run(note)`, which returns the exit code.
+    """A job that runs in its own child process. The process calls `run(note)`, which returns the exit code.
 
-    It is started again if it is killed or fails, and every `every_seconds`, if that is set. `after_death(note, signal)`
-    runs in a process too, if something was noted when the process died. `signal` is empty if this program has killed
-    it.
+    The job is restarted if it is killed or fails. If `every_seconds` is set, it is also repeated at that interval.
+
+    If `note` is not empty when the process dies, `after_death(note, cause)` runs in another child process. `cause`
+    names the signal or the exit code, and is empty if the process was terminated as part of a shutdown.
     """
 
     run: Callable[[Note], int]
     after_death: Callable[[bytes, str], int] | None = None
     every_seconds: float | None = None
     restarts: bool = False
-    """Whether it is started again however it ends, but for what is unusable."""
+    """Whether to restart the job even after a normal exit. It is never restarted after the exit code `UNUSABLE`."""
     note: Note = field(default_factory=Note)
     start_at: float = 0.0
     is_over: bool = False
 
 
 class Processes:
-    """Runs jobs until all are over, or a signal comes."""
+    """Runs jobs in child processes until all of them have finished or a stop signal arrives."""
 
     _is_nested = False
-    """Whether this process is itself a job, whose parent speaks to the terminal."""
+    """Whether this process is itself a child of another supervisor, which prints the terminal messages instead."""
 
     def __init__(self, jobs: list[Job], *, grace_seconds: float, once: bool = False) -> None:
         self._jobs = jobs
         self._grace_seconds = grace_seconds
         self._once = once
         self._running: dict[int, Job | None] = {}
-        """The jobs by process id. None is what runs after a death."""
+        """The running jobs by process id. The value is None for a process that runs an `after_death` callback."""
         self._code = 0
         self._refusal = ""
         self._signal = 0
         self._signalled_at = self._last_death_at = 0.0
         self._must_end_at = float("inf")
-        self._is_alive = os.pipe()
+        self._liveness_pipe = os.pipe()
         self._stop_signals = stop_signals()
 
     def run(self) -> int:
-        """Return the highest exit code, or 130 after Ctrl-C. Raises Misconfigured if a job cannot be done at all."""
+        """Run the jobs, and return 0 on success, 1 if a job failed, or 130 after Ctrl-C.
+
+        Raises Misconfigured if a job cannot run at all.
+        """
         previous = {number: signal.signal(number, self._on_signal) for number in self._stop_signals}
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If ignored, exit codes are lost.
         try:
-            while self._go_on():
+            while self._supervise():
                 self._reap()
                 self._pause()
         finally:
@@ -145,8 +155,11 @@ class Processes:
     def _pause(self) -> None:
         time.sleep(POLL_SECONDS)
 
-    def _go_on(self) -> bool:
-        """Start what is to be started. Return False when nothing is left to do."""
+    def _supervise(self) -> bool:
+        """Start the jobs that are due or, during a shutdown, kill the processes that are overdue.
+
+        Return False when the supervisor should exit.
+        """
         now = time.monotonic()
         if now > self._must_end_at:
             return False
@@ -166,27 +179,27 @@ class Processes:
     def _start(self, job: Job | None, work: Callable[[], int]) -> None:
         sys.stdout.flush()
         sys.stderr.flush()
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         if job is None or not self._signal:
             process_id = os.fork()
             if process_id == 0:
-                self._be_child(work, job.note if job else Note())
+                self._run_child(work, job.note if job else Note())
             self._running[process_id] = job
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
-    def _be_child(self, work: Callable[[], int], note: Note) -> NoReturn:
-        """Work, and end the process whatever happens."""
+    def _run_child(self, work: Callable[[], int], note: Note) -> NoReturn:
+        """Set up a newly forked child process, call `work`, and exit. This never returns, even if `work` raises."""
         code = 1
         Processes._is_nested = True
         try:
-            os.setsid()  # Without a terminal: a program that asks there would stop the whole group.
+            os.setsid()  # Detach from the terminal, where a subprocess's prompt would suspend the whole group.
             for number in self._stop_signals:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
             os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-            read_end, write_end = self._is_alive
+            read_end, write_end = self._liveness_pipe
             os.close(write_end)
-            _kill_group_at_end(read_end)
+            _kill_group_when_pipe_closes(read_end)
             threading.Thread(target=_die_with_parent, args=(read_end,), daemon=True).start()
             code = work()
         except RecoveryError as error:
@@ -196,13 +209,13 @@ class Processes:
             traceback.print_exc()
         finally:
             with suppress(Exception):
-                atexit._run_exitfuncs()  # `os._exit` leaves them out.
+                atexit._run_exitfuncs()  # `os._exit` does not run the atexit callbacks.
                 sys.stdout.flush()
                 sys.stderr.flush()
             os._exit(code)
 
     def _reap(self) -> None:
-        """Look which processes have ended, and decide what follows."""
+        """Reap the child processes that have exited, kill their leftover subprocesses, and reschedule their jobs."""
         while self._running:
             process_id, status = os.waitpid(-1, os.WNOHANG)
             if process_id == 0:
@@ -211,14 +224,14 @@ class Processes:
                 continue
             job = self._running.pop(process_id)
             code = os.waitstatus_to_exitcode(status)
-            with suppress(OSError):  # What it has started, and left behind.
+            with suppress(OSError):  # Kill any subprocesses that the child left behind.
                 os.killpg(process_id, signal.SIGKILL)
             if job is not None:
                 self._after(job, code)
 
     def _after(self, job: Job, code: int) -> None:
         note = job.note.take()
-        if code == UNUSABLE:  # The same is true of the other jobs, and one sentence is enough.
+        if code == UNUSABLE:  # The other jobs would fail in the same way, so report only the first error.
             self._refusal = self._refusal or note.decode(errors="replace") or "A worker process could not run."
             self._stop()
         elif note and job.after_death is not None:
@@ -239,7 +252,10 @@ class Processes:
             self._report_kill(-code)
 
     def _report_kill(self, number: int) -> None:
-        """Say that a process was killed, as by lack of memory. If it was idle, no task's error shows that."""
+        """Log that a process was killed by a signal, for example by the out-of-memory killer.
+
+        If the process was idle, no task records the error, so this log line is the only evidence.
+        """
         logger.warning("A process was killed by signal %d, and will be replaced.", number)
 
     def _on_signal(self, number: int, _frame: object) -> None:
@@ -248,8 +264,9 @@ class Processes:
             self._stop()
             if number != signal.SIGHUP and sys.stderr.isatty() and self._grace_seconds and not self._is_nested:
                 text = f"\nWaiting up to {self._grace_seconds:g} s for running tasks. Press Ctrl-C again to stop now."
-                print(text, file=sys.stderr, flush=True)  # noqa: T201 - for whoever has pressed it
-        # A terminal and `make` both send the first one. A third would kill what gives the tasks back.
+                print(text, file=sys.stderr, flush=True)  # noqa: T201 - for the user at the terminal
+        # Ignore a signal within a second of the first, because the terminal and `make` both send it. Also ignore a
+        # third signal, which would kill the processes that are releasing the tasks.
         elif time.monotonic() - self._signalled_at > 1 and self._must_end_at == float("inf"):
             self._must_end_at = time.monotonic() + LAST_SECONDS
             self._end_now()
@@ -264,30 +281,38 @@ class Processes:
     def _signal_all(self, number: int) -> None:
         for process_id in list(self._running):
             if number != signal.SIGKILL and self._running[process_id] is None:
-                continue  # It ends by itself.
+                continue  # An `after_death` process exits on its own.
             with suppress(OSError):
                 (os.killpg if number == signal.SIGKILL else os.kill)(process_id, number)
 
 
-def _kill_group_at_end(read_end: int) -> None:
-    """Let Linux kill this group when the pipe ends: no thread can, while a handler does not let others run."""
+def _kill_group_when_pipe_closes(read_end: int) -> None:
+    """Ask the Linux kernel to kill this process group when the parent's end of the pipe closes.
+
+    A watcher thread is not enough, because it cannot run while a handler holds the GIL.
+    """
     if sys.platform == "linux":
-        end = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK)  # A lock of its own for each process.
+        # Reopen the pipe, because F_SETOWN applies to the open file, which forked processes would otherwise share.
+        end = os.open(f"/proc/self/fd/{read_end}", os.O_RDONLY | os.O_NONBLOCK)
         fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpgrp())
         fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
 
 
 def _die_with_parent(read_end: int) -> None:
-    """Wait until the parent's end of the pipe is closed. Nobody writes to it."""
+    """Block until the parent's end of the pipe closes, and then kill this process group.
+
+    Nothing is ever written to the pipe, so the read returns only when the parent exits.
+    """
     os.read(read_end, 1)
     os.killpg(0, signal.SIGKILL)
 
 
 def kill_programs(age_seconds_max: float) -> bool:
-    """Kill the younger processes of this one's group, which also has those whose parent has ended.
+    """Kill the other processes in this process group that started within the last `age_seconds_max` seconds.
 
-    Return whether there were any. Without /proc, that cannot be told, so the answer is yes.
+    This includes orphaned processes. Return whether any were found. On a system without /proc they cannot be listed, so
+    kill nothing and return True.
     """
     if not Path("/proc/self/stat").exists():
         return True

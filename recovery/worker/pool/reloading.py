@@ -1,4 +1,4 @@
-"""Notices that the user's code has changed since this process imported it."""
+"""Detects changes to the user's source files since this process started."""
 
 from __future__ import annotations
 
@@ -25,13 +25,20 @@ os.register_at_fork(after_in_child=_restart_clock)  # Each worker process import
 
 
 def staleness_hint(error: BaseException) -> str:
-    """Return what to add to a failure if a file in its traceback is newer than this process."""
+    """Return a hint to restart the worker if a file in the error's traceback changed after this process started.
+
+    The hint is appended to the failure reason. It is an empty string if no file changed.
+    """
     file = _first_changed(_files_of(error))
     return "" if file is None else f"; {file.name} is newer than the worker: restart it, or use --reload"
 
 
 def wait_for_change(load_error: BaseException | None = None) -> Path:
-    """Return the first of the user's modules that changes. A module that failed to load is known by its error."""
+    """Block until one of the user's source files changes, and return its path.
+
+    A module that failed to import is not in `sys.modules`. If `load_error` is given, the files in its traceback and the
+    Python files in the working directory are therefore watched too.
+    """
     while True:
         files = [vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__")]
         if load_error is not None:
@@ -49,7 +56,7 @@ def _files_of(error: BaseException) -> list[str | None]:
 def _first_changed(files: Iterable[object]) -> Path | None:
     for name in files:
         try:
-            # A time in the future would restart the worker for ever.
+            # Ignore modification times in the future, which would restart the worker endlessly.
             if (
                 isinstance(name, str)
                 and handlers.is_users_file(name)
@@ -57,5 +64,5 @@ def _first_changed(files: Iterable[object]) -> Path | None:
             ):
                 return Path(name)
         except OSError:
-            continue  # An editor is replacing it.
+            continue  # An editor may be replacing the file.
     return None
