@@ -5,6 +5,16 @@ from pathlib import Path
 
 import pytest
 
+# pytest only explains failed asserts in tests and plug-ins, unless a helper module is listed here.
+pytest.register_assert_rewrite(
+    "tests.model.walk",
+    "tests.plugins.service",
+    "tests.proof.databases.pgbouncer",
+    "tests.proof.doc_blocks",
+    "tests.upgrade.commands",
+    "tests.upgrade.samples",
+    "tests.worker.shop",
+)
 pytest_plugins = [
     "tests.plugins.commands",
     "tests.plugins.agents",

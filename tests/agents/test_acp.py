@@ -10,6 +10,7 @@ import pytest
 from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
+from tests.plugins.agents import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
 AGENT = [sys.executable, "-S", str(ROOT / "tests/plugins/acp_agent.py")]
@@ -30,12 +31,6 @@ def work(queue, *steps, program=AGENT, attempts=1, **options):
     for _ in range(attempts):
         Worker(queue, AgentHandler(queue, "acp", program, **options)).run(once=True)
     return queue.task(task_id)
-
-
-def heard(folder, method):
-    """Return the parameters that the agent got with a method, or for None the answers to its requests."""
-    messages = map(json.loads, (folder / "heard").read_text().splitlines())
-    return [message.get("params") or message["result"] for message in messages if message.get("method") == method]
 
 
 def choices(folder):

@@ -10,31 +10,10 @@ import pytest
 from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
 from recovery.testing import run_claimable
-from tests.agents.test_agents import git
+from tests.plugins.agents import CLAUDE, TOOLS, git
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.plugins.service import ApiInThread
 
-CLAUDE = """#!/bin/sh
-echo "$5 $6" > "$HOME/session"
-cat > "$HOME/prompt"
-if [ "$5" = --resume ] && [ ! -e "$HOME/sessions/$6" ]; then echo No conversation found; exit 1; fi
-mkdir -p "$HOME/sessions/$6"
-. "$HOME/turn"
-echo '{"type": "result", "result": "an answer"}'
-"""
-TOOLS = """
-import asyncio, json, os, sys
-from mcp import Client, StdioServerParameters
-
-async def main():
-    server = StdioServerParameters(command=sys.executable, args=["-m", "recovery", "mcp"], env=dict(os.environ))
-    async with Client(server) as client:
-        print(*sorted(tool.name for tool in (await client.list_tools()).tools))
-        for name, arguments in json.loads(sys.argv[1]):
-            print(repr((await client.call_tool(name, arguments)).content[0].text))
-
-asyncio.run(main())
-"""
 QUESTION = {"person": "boss", "question": "Publish?", "choices": ["yes", "no"]}
 
 

@@ -3,14 +3,13 @@
 import asyncio
 import os
 import signal
-import subprocess
 import time
 from functools import partial
 
 import pytest
 
 from recovery import Message, Queue
-from tests.plugins.agents import AGENT, call, talk
+from tests.plugins.agents import AGENT, call, git, talk
 from tests.plugins.commands import line, living, on_sqlite, wait_for
 
 
@@ -105,15 +104,6 @@ def test_one_task_at_a_time_in_a_folder(command, agent, tmp_path):
     options = ("--drain", "--concurrency", 3, "--agent", "claude", "--folder", place)
     ran = command.run("work", *options)
     assert (ran.code, ran.out.count("done")) == (0, 3)
-
-
-def git(folder, *arguments):
-    """Run git, and return what it prints."""
-    ran = subprocess.run(
-        ["git", "-c", "user.name=x", "-c", "user.email=x@x", *arguments],
-        cwd=folder, capture_output=True, text=True, check=True,
-    )  # fmt: skip
-    return ran.stdout
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import pytest
 from recovery import Queue
 from recovery.cli.commands.work import WorkOptions
 from recovery.cli.up.file import enter_team
-from tests.agents.test_agent_steps import CLAUDE, TOOLS
+from tests.plugins.agents import CLAUDE, TOOLS
 from tests.plugins.commands import forked_command, on_sqlite, wait_for
 from tests.plugins.service import ApiInThread
 

@@ -11,7 +11,7 @@ import pytest
 from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
-from tests.agents.test_acp import heard
+from tests.plugins.agents import heard
 from tests.plugins.commands import ROOT, living, on_sqlite, wait_for
 
 slow = partial(pytest.param, marks=pytest.mark.slow)

@@ -12,7 +12,7 @@ from recovery.agents.coding.agent import AgentHandler
 from recovery.agents.command import CommandHandler, result_of
 from recovery.agents.mcp import Role, Session
 from recovery.worker import Worker
-from tests.agents.test_agents import git
+from tests.plugins.agents import git
 from tests.plugins.commands import on_sqlite, wait_for
 
 

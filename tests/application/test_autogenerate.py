@@ -23,8 +23,9 @@ from recovery import (
 from recovery.storage.schema import VERSION
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.upgrade import samples
-from tests.upgrade.test_connections import ENGINES, each, plain_engine, table_names
-from tests.upgrade.test_released import catalog_of, check_rows, opened
+from tests.upgrade.catalogs import catalog_of
+from tests.upgrade.engines import ENGINES, each, plain_engine, table_names
+from tests.upgrade.samples import check_rows, opened
 
 # If the application has no table of its own, Alembic reflects all tables, whatever the filter says.
 pytestmark = pytest.mark.filterwarnings("ignore:Skipped unsupported reflection of expression-based index")

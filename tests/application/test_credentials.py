@@ -15,7 +15,7 @@ from sqlalchemy.orm import sessionmaker
 from recovery import App, AsyncQueue, Misconfigured, Queue, Unavailable
 from recovery.storage.log import warn_once
 from tests.plugins.databases import only_postgresql
-from tests.proof.test_docs import run
+from tests.proof.doc_blocks import run
 
 pytestmark = only_postgresql
 

@@ -27,9 +27,8 @@ from recovery import (
     open_engine,
     prepare_engine,
 )
-from tests.contract import test_9_databases as contract
 from tests.plugins.databases import only_postgresql, only_sqlite
-from tests.plugins.queues import AUTH, envelope
+from tests.plugins.queues import AUTH, check_callers_transaction, envelope
 from tests.plugins.service import ApiInThread
 
 SQLITE = ["plain", "recipe", "prepared", "prepared recipe", "recipe after prepare"]
@@ -89,7 +88,7 @@ def stored(queue, engine):
 
 @each_engine
 def test_9_4_the_tests_of_the_contract(queue, engine, unchanged):
-    contract.test_9_4_the_callers_transaction(queue, engine, unchanged)
+    check_callers_transaction(queue, engine, unchanged)
 
 
 @each_engine

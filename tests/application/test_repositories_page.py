@@ -7,7 +7,7 @@ import pytest
 
 from recovery import Busy
 from tests.plugins.commands import ROOT
-from tests.proof.test_docs import BLOCK, FILE_NAME, run
+from tests.proof.doc_blocks import BLOCK, FILE_NAME, run
 
 BLOCKS = BLOCK.findall((ROOT / "docs/database/repositories.md").read_text())
 ORDERS = range(1, 41)

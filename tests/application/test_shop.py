@@ -13,7 +13,7 @@ from recovery.handlers import current_claim
 from recovery.testing import run_claimable_async
 from tests.plugins.commands import ROOT
 from tests.plugins.ports import free_port
-from tests.proof.test_docs import run
+from tests.proof.doc_blocks import run
 
 PAGE = (ROOT / "docs/database/sqlalchemy.md").read_text().partition("## A small shop")[2]
 PROGRAM, COMMANDS = re.findall(r"```(?:python|sh)\n(.*?)```", PAGE, re.DOTALL)[:2]

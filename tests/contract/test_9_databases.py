@@ -27,7 +27,7 @@ from recovery import (
 )
 from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
-from tests.plugins.queues import AUTH, SETTINGS, envelope
+from tests.plugins.queues import AUTH, SETTINGS, check_callers_transaction, envelope
 
 
 def plain_engine(url, **options):
@@ -182,19 +182,7 @@ def test_9_3_durable_whatever_the_defaults_are(backend, database_url, clock):
 
 def test_9_4_the_callers_transaction(own_queue, engine, unchanged):
     """What the methods do is there after the caller's COMMIT, and gone after their ROLLBACK."""
-
-    def work(connection):
-        bound = own_queue.on(connection)
-        bound.receive(envelope(), AUTH)
-        bound.finish(bound.claim("w"), 1)
-        assert bound.settle(bound.claim_reply("d"), delivered=True) == "sent"
-
-    with unchanged(), engine.connect() as connection, connection.begin() as transaction:
-        work(connection)
-        transaction.rollback()
-    with engine.begin() as connection:
-        work(connection)
-    assert (own_queue.counts().ended["done"], own_queue.counts().delivery["sent"]) == (1, 1)
+    check_callers_transaction(own_queue, engine, unchanged)
 
 
 def test_9_4_an_error_undoes_that_method_only(own_queue, engine):

@@ -24,9 +24,9 @@ from recovery.storage.transactions import SHORT_PATHS_VARIABLE
 from recovery.worker.dispatcher import Dispatcher
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.queues import through_repositories
+from tests.plugins.seeds import SEEDS_VARIABLE
 from tests.upgrade.samples import run_script
 
-SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
 ROWS = 500
 """Of each crowd, at first."""
 STEPS_MAX = 10_000_000

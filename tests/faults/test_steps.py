@@ -8,8 +8,9 @@ import sqlalchemy as sa
 from recovery import Queue, ReadOnly
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker, chores
+from tests.faults.large_tables import analyse, fill, rows_read
+from tests.faults.large_tables import engine as engine
 from tests.faults.places import at_commit, lose_answer
-from tests.faults.test_plans import analyse, engine, fill, rows_read  # noqa: F401 - a fixture
 from tests.plugins.queues import SETTINGS
 from tests.plugins.steps import Firm, started
 from tests.upgrade.samples import run_script

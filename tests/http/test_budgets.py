@@ -23,10 +23,10 @@ from recovery import (
 from recovery.model.exchange import Exchange
 from recovery.model.inputs.costs import RunCost
 from recovery.worker import Worker
-from tests.http.test_views import Visitor
-from tests.http.test_webhooks_in import github, post
+from tests.http.webhooks import github, post
 from tests.plugins.commands import SHORT_LEASE_SECONDS, on_sqlite, wait_for
 from tests.plugins.queues import AUTH, envelope
+from tests.plugins.service import Visitor
 
 SPENT = "budget spent: the request has cost $1.00, and its budget is $1.00"
 

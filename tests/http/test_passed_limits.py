@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.http.test_views import Visitor
-from tests.http.test_webhooks_in import github, post
+from tests.http.webhooks import github, post
 from tests.plugins.commands import line, on_sqlite
+from tests.plugins.service import Visitor
 
 pytestmark = on_sqlite
 VALUES = pytest.mark.parametrize(

@@ -8,9 +8,9 @@ import pytest
 
 from recovery import Message, Queue, Unauthorized, WrongState
 from recovery.testing import run_claimable, sent
-from tests.http.test_views import Visitor
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, envelope
+from tests.plugins.service import Visitor
 from tests.plugins.steps import Bank, app_of, attention, payroll, started
 
 

@@ -10,8 +10,7 @@ from recovery.http.routes import tasks as task_routes
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, AUTH_B, also_async, envelope
-from tests.plugins.service import ApiInThread
-from tests.remote.test_releases import older
+from tests.plugins.service import ApiInThread, older
 
 FUNCTION = "recovery:function"
 

@@ -3,7 +3,7 @@
 import pytest
 
 from recovery import InvalidEnvelope, Message, Queue
-from tests.http.test_webhooks_in import github, post, standard
+from tests.http.webhooks import github, post, standard
 from tests.plugins.commands import on_sqlite
 
 

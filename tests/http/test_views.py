@@ -12,28 +12,8 @@ from recovery.http.views import bulk
 from recovery.operations import activity
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
+from tests.plugins.service import Visitor
 from tests.plugins.steps import started
-
-
-class Visitor:
-    """Somebody who has signed in. A form is sent with the hidden fields of the last page."""
-
-    def __init__(self, api, name, **rights):
-        self._api, self._cookie = api, f"recovery={api.queue.create_token(name, **rights)}"
-        self.get("/send")
-
-    def get(self, path, body=None):
-        self.status, self.html, headers = self._api.page(path, body, Cookie=self._cookie)
-        if self.status == 303:
-            return self.get(headers["location"])
-        hidden = re.findall('type="hidden" name="(.*?)" value="(.*?)"', self.html)
-        self.hidden = {name: html.unescape(value) for name, value in hidden}
-        self.text = " ".join(html.unescape(re.sub("<[^>]*>", " ", self.html)).split())
-        assert "<evil" not in self.html
-        return self
-
-    def post(self, path, **fields):
-        return self.get(path, urlencode(self.hidden | fields))
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ import pytest
 
 from recovery import InvalidEnvelope
 from recovery.testing import run_claimable
-from tests.http.test_webhooks_in import ROUNDS, github, post, refused, standard, stripe
-from tests.http.test_webhooks_keys import UNUSABLE
+from tests.http.webhooks import UNUSABLE, github, post, refused, standard, stripe
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import also_async
+from tests.plugins.seeds import in_rounds
 
 EMIT = "paid:{data.order}"
 
@@ -62,7 +62,7 @@ def test_14_20_the_first_event_of_a_name_stays_until_it_is_purged(api, firm, clo
     assert pay(api, hook, 7, "c", 1)[0] == 202
 
 
-@ROUNDS
+@in_rounds
 def test_14_20_of_several_deliveries_at_once_one_is_the_event(api, queue, rounds):
     hook = github(queue, emit=EMIT)
     with ThreadPoolExecutor(3) as threads:

@@ -1,10 +1,9 @@
 """Signed deliveries become tasks."""
 
-import hmac
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from unittest import mock
 from urllib.parse import urlencode
 
@@ -14,47 +13,13 @@ import standardwebhooks
 from recovery import InvalidEnvelope, Queue, Unavailable
 from recovery.http.requests import BODY_BYTES_MAX
 from recovery.http.routes.webhook_kinds import GITHUB_BYTES_MAX
+from tests.http.webhooks import PULL, github, post, refused, standard
 from tests.plugins.commands import ROOT, on_sqlite, wait_for
 from tests.plugins.queues import also_async
+from tests.plugins.seeds import in_rounds
 from tests.plugins.service import Api
 
-PULL = {"action": "opened", "pull_request": {"number": 7, "title": "a+b & 100% Grüße\0", "labels": [{"id": 1, "x": 2}]}}
 MCP = {"X-MCP-Subscription-Id": "sub_1"}
-ROUNDS = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
-
-
-def post(api, hook, body=PULL, delivery="d-1", event="pull_request", age_minutes=0, **changes):
-    """Deliver as the sender of a webhook does, and return the status and the answer."""
-    data = body if isinstance(body, bytes) else json.dumps(body, ensure_ascii=False).encode()
-    if hook.kind == "github":
-        signature = hmac.new(hook.secret.encode(), data, "sha256").hexdigest()
-        headers = {"X-GitHub-Delivery": delivery, "X-GitHub-Event": event, "X-Hub-Signature-256": f"sha256={signature}"}
-    elif hook.kind == "stripe":
-        at = int(datetime.now(UTC).timestamp()) - 60 * age_minutes
-        signature = hmac.new(hook.secret.encode(), b"%d.%b" % (at, data), "sha256").hexdigest()
-        headers = {"Stripe-Signature": changes.pop("form", "t={at},v1={signature}").format(at=at, signature=signature)}
-    else:
-        at = datetime.now(UTC) - timedelta(minutes=age_minutes)
-        signature = standardwebhooks.Webhook(hook.secret).sign(delivery, at, data)
-        headers = {"webhook-id": delivery, "webhook-timestamp": int(at.timestamp()), "webhook-signature": signature}
-    status, text, _ = api.page(hook.path, data, **headers | changes)
-    return status, json.loads(text)
-
-
-def github(queue, **options):
-    return queue.create_webhook("pulls", kind="github", to="review", replace=True, **options)
-
-
-def standard(queue, **options):
-    return queue.create_webhook("events", kind="standard", to="review", **options)
-
-
-def stripe(queue, **options):
-    return queue.create_webhook("shop", kind="stripe", to="review", replace=True, secret="whsec_s3cr3t", **options)
-
-
-def refused(queue):
-    return sorted(refusal.delivery_id for hook in queue.webhooks() for refusal in hook.refused)
 
 
 @also_async
@@ -85,7 +50,7 @@ def test_14_1_create_list_replace_and_remove(queue):
     assert (queue.remove_webhook("pulls"), queue.remove_webhook("pulls"), queue.webhooks()) == (True, False, [])
 
 
-@ROUNDS
+@in_rounds
 def test_14_1_a_token_and_a_webhook_race_for_a_name(queue, rounds):
     with ThreadPoolExecutor(2) as threads:
         for name in map(str, range(rounds)):
@@ -188,7 +153,7 @@ def test_the_documented_proxy_lets_the_largest_bodies_through():
     assert int(mebibytes) * 2**20 >= max(GITHUB_BYTES_MAX, BODY_BYTES_MAX)
 
 
-@ROUNDS
+@in_rounds
 def test_14_4_one_body_arrives_under_several_ids_at_once(api, queue, rounds):
     hook = github(queue)
     with ThreadPoolExecutor(3) as threads:

@@ -6,12 +6,9 @@ import pytest
 import sqlalchemy as sa
 
 from recovery import InvalidEnvelope
-from tests.http.test_webhooks_in import github, post, refused, standard, stripe
+from tests.http.webhooks import UNUSABLE, github, post, refused, standard, stripe
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import also_async
-
-UNUSABLE = [None, "", {}, {"s3cr3t": 1}, ["s3cr3t"], "s3cr3t\n", "s3cr3t\0", "s3cr3t\ud800", "s3cr3t" + "ü" * 60]
-"""Values of which `order:{…}` makes no text key."""
 
 
 @pytest.mark.parametrize("create", [github, standard, stripe])

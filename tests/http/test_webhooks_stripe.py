@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from recovery import InvalidEnvelope, Unavailable
-from tests.http.test_webhooks_in import github, post, refused, standard, stripe
+from tests.http.webhooks import github, post, refused, standard, stripe
 from tests.plugins.commands import on_sqlite, wait_for
 
 PAID = {"id": "evt_1", "type": "invoice.paid", "pending_webhooks": 2, "data": {"object": {"customer": "Jörg"}}}

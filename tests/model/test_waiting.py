@@ -7,8 +7,8 @@ import pytest
 from recovery import Envelope, Message
 from recovery.worker import Worker
 from tests.model.model import BACKOFF_SECONDS, LEASE_SECONDS
-from tests.model.test_model import QUEUES, Walk
 from tests.model.waiting import PERSON, QUESTION_SECONDS, RETRY_SECONDS, SLEEP_SECONDS, WORKER, WaitingModel
+from tests.model.walk import QUEUES, Walk
 from tests.plugins.seeds import new_seeds
 
 WALKS = [(0, 120), *new_seeds(5, 400)]

@@ -1,8 +1,9 @@
-"""Agents: a small program with bad manners in PATH, which stands in for claude, and a client of `recovery mcp`."""
+"""Helpers for the tests of agents: programs that stand in for claude, clients of `recovery mcp`, and git."""
 
 import asyncio
 import json
 import os
+import subprocess
 import sys
 
 import pytest
@@ -64,6 +65,29 @@ elif order == "write":
 say(type="system", subtype="init", session_id=session)
 say(**end | {{"is_error": False, "result": "did: " + order, "total_cost_usd": 0.5}})
 '''
+CLAUDE = """#!/bin/sh
+echo "$5 $6" > "$HOME/session"
+cat > "$HOME/prompt"
+if [ "$5" = --resume ] && [ ! -e "$HOME/sessions/$6" ]; then echo No conversation found; exit 1; fi
+mkdir -p "$HOME/sessions/$6"
+. "$HOME/turn"
+echo '{"type": "result", "result": "an answer"}'
+"""
+"""Stands in for claude, and runs the shell script `$HOME/turn` as its turn."""
+TOOLS = """
+import asyncio, json, os, sys
+from mcp import Client, StdioServerParameters
+
+async def main():
+    server = StdioServerParameters(command=sys.executable, args=["-m", "recovery", "mcp"], env=dict(os.environ))
+    async with Client(server) as client:
+        print(*sorted(tool.name for tool in (await client.list_tools()).tools))
+        for name, arguments in json.loads(sys.argv[1]):
+            print(repr((await client.call_tool(name, arguments)).content[0].text))
+
+asyncio.run(main())
+"""
+"""A program that lists the tools of `recovery mcp`, then makes the calls in its JSON argument."""
 
 
 @pytest.fixture
@@ -118,3 +142,18 @@ async def call(client, tool, **arguments):
     answer = await client.call_tool(tool, arguments)
     text = answer.content[0].text
     return json.loads(text) if text.startswith("{") else text
+
+
+def heard(folder, method):
+    """Return the parameters that the agent got with a method, or for None the answers to its requests."""
+    messages = map(json.loads, (folder / "heard").read_text().splitlines())
+    return [message.get("params") or message["result"] for message in messages if message.get("method") == method]
+
+
+def git(folder, *arguments):
+    """Run git, and return what it prints."""
+    ran = subprocess.run(
+        ["git", "-c", "user.name=x", "-c", "user.email=x@x", *arguments],
+        cwd=folder, capture_output=True, text=True, check=True,
+    )  # fmt: skip
+    return ran.stdout

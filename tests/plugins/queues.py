@@ -165,3 +165,20 @@ def _contents(engine: sa.Engine) -> dict[str, list[str]]:
         names = sa.inspect(connection).get_table_names()
         rows = {name: connection.execute(sa.text(f'SELECT * FROM "{name}"')).all() for name in names}
         return {name: sorted(map(repr, found)) for name, found in rows.items()}
+
+
+def check_callers_transaction(queue, engine, unchanged):
+    """Check that a rollback undoes the calls of `queue.on(connection)`, and that a commit keeps them (9.4)."""
+
+    def work(connection):
+        bound = queue.on(connection)
+        bound.receive(envelope(), AUTH)
+        bound.finish(bound.claim("w"), 1)
+        assert bound.settle(bound.claim_reply("d"), delivered=True) == "sent"
+
+    with unchanged(), engine.connect() as connection, connection.begin() as transaction:
+        work(connection)
+        transaction.rollback()
+    with engine.begin() as connection:
+        work(connection)
+    assert (queue.counts().ended["done"], queue.counts().delivery["sent"]) == (1, 1)

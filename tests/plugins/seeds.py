@@ -1,4 +1,7 @@
-"""The seeds of the random walks in the release check. They are new in each run, unless RECOVERY_TEST_SEED is set."""
+"""The seeds and rounds that the release check adds.
+
+The seeds of its random walks are new in each run, unless RECOVERY_TEST_SEED is set.
+"""
 
 import os
 import secrets
@@ -7,6 +10,9 @@ import pytest
 
 VARIABLE = "RECOVERY_TEST_SEED"
 SEED = int(os.environ.setdefault(VARIABLE, str(secrets.randbelow(10**9))))  # The workers of xdist inherit it.
+SEEDS_VARIABLE = "RECOVERY_TEST_GROWTH_SEEDS"
+"""Sets how many seeds `tests/faults/test_growth.py` tries."""
+in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 
 
 def new_seeds(count, *values, step=1):

@@ -1,10 +1,13 @@
 """The service of `recovery serve`, and how to call it."""
 
+import html
 import http.client
 import json
+import re
 import socket
 import threading
 from contextlib import closing, suppress
+from urllib.parse import urlencode
 
 from tests.plugins.commands import living, wait_for
 from tests.plugins.ports import free_port
@@ -79,3 +82,34 @@ class ApiInThread(Api):
     def __exit__(self, *_):
         self._server.should_exit = True
         self._thread.join()
+
+
+class Visitor:
+    """Somebody who has signed in. A form is sent with the hidden fields of the last page."""
+
+    def __init__(self, api, name, **rights):
+        self._api, self._cookie = api, f"recovery={api.queue.create_token(name, **rights)}"
+        self.get("/send")
+
+    def get(self, path, body=None):
+        self.status, self.html, headers = self._api.page(path, body, Cookie=self._cookie)
+        if self.status == 303:
+            return self.get(headers["location"])
+        hidden = re.findall('type="hidden" name="(.*?)" value="(.*?)"', self.html)
+        self.hidden = {name: html.unescape(value) for name, value in hidden}
+        self.text = " ".join(html.unescape(re.sub("<[^>]*>", " ", self.html)).split())
+        assert "<evil" not in self.html
+        return self
+
+    def post(self, path, **fields):
+        return self.get(path, urlencode(self.hidden | fields))
+
+
+def older(app):
+    """Answer everybody as the client of 2c0ea14 is answered."""
+
+    async def wrapped(scope, receive, send):
+        kept = [header for header in scope.get("headers", ()) if header[0] not in (b"recovery-protocol", b"user-agent")]
+        await app(scope | {"headers": [*kept, (b"user-agent", b"Python-urllib/3.11")]}, receive, send)
+
+    return wrapped

@@ -26,7 +26,7 @@ from sqlalchemy.orm import Session
 from recovery import Queue
 from tests.plugins.commands import PATIENCE_SECONDS, ROOT, wait_for
 from tests.plugins.ports import free_port
-from tests.proof.test_docs import FILE_NAME
+from tests.proof.doc_blocks import FILE_NAME
 
 pytestmark = pytest.mark.release(part="soaks")
 BLOCK = re.compile(r"^```(python|py|sh)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

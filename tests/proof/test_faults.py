@@ -9,12 +9,12 @@ import subprocess
 import sys
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
 from tests.plugins.databases import BACKENDS, VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
+from tests.proof.planted_faults import faults
 
 pytestmark = [pytest.mark.release(part="faults"), pytest.mark.timeout(900)]
 ROOT = Path(__file__).resolve().parents[2]
@@ -22,23 +22,6 @@ FOLDERS = ("tests/races", "tests/model", "tests/contract", "tests/faults")
 FILES = ("tests/http/test_budgets.py",)
 TEST = re.compile(r"def (test_\w+)")
 FAILED = re.compile(r"^FAILED (\S+::\w+(?:\[.*?\](?= - |$))?)", re.MULTILINE)
-
-
-class Fault(NamedTuple):
-    """One text in one file of the library, and what to write in its place."""
-
-    name: str
-    tests: str
-    file: str
-    old: str
-    new: str
-
-
-def faults():
-    """Read the list. The paragraphs before the first fault explain it."""
-    for paragraph in Path(__file__).with_name("faults.txt").read_text().split("\n\n")[2:]:
-        title, old, new = paragraph.strip("\n").split("\n")
-        yield Fault(*title.split(" | "), old[2:], new[2:])
 
 
 def modules_for(expression):

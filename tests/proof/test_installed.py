@@ -11,8 +11,8 @@ import pytest
 import uv
 
 from recovery import Queue, Receiver
+from tests.proof.doc_blocks import BLOCK
 from tests.proof.environments import ROOT, new_environment, run
-from tests.proof.test_docs import BLOCK
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 CONTENTION = ("bench", "contention", "--tasks", 20, "--processes", 2, "--workers", 1, "--rounds", 1)

@@ -23,18 +23,9 @@ ELSEWHERE = {
 }
 
 
-def pytest_collection_finish(session):
-    """In the process that `collected` starts, this module is a plug-in that prints the tests."""
-    from tests.plugins.databases import backend_of  # pytest warns if a plug-in is imported before it loads it.
-
-    for item in session.items:
-        markers = {marker.name: marker.kwargs.get("part") for marker in item.iter_markers()}
-        sys.stdout.write(f"TEST {json.dumps([item.nodeid, backend_of(item), markers])}\n")
-
-
 @pytest.fixture(scope="module")
 def collected():
-    options = ("--collect-only", "-qq", "-m", "", "-p", "tests.proof.test_sets", "-p", "no:cacheprovider")
+    options = ("--collect-only", "-qq", "-m", "", "-p", "tests.proof.print_tests", "-p", "no:cacheprovider")
     printed = run(sys.executable, "-m", "pytest", *options, cwd=ROOT, RECOVERY_TEST_BACKENDS=",".join(BACKENDS))
     return list(map(json.loads, re.findall(r"^TEST (.*)", printed, re.MULTILINE)))
 

@@ -17,7 +17,7 @@ from standardwebhooks import Webhook
 from recovery import Queue
 from tests.plugins.commands import ROOT, living, wait_for
 from tests.plugins.ports import free_port
-from tests.proof.test_docs import BLOCK
+from tests.proof.doc_blocks import BLOCK
 
 pytestmark = pytest.mark.slow
 AGENT = '"sh", "-c", "touch started; until [ -e go ]; do sleep 0.2; done; echo $0"'

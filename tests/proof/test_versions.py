@@ -6,8 +6,8 @@ import pytest
 
 from benchmarks.harness import conda
 from benchmarks.harness.postgres import PROGRAMS_VARIABLE
-from tests.faults.test_growth import SEEDS_VARIABLE
 from tests.plugins.pg_server import URL_VARIABLE
+from tests.plugins.seeds import SEEDS_VARIABLE
 from tests.proof.environments import ROOT, new_environment, run
 
 pytestmark = [pytest.mark.release(part="versions"), pytest.mark.timeout(2400)]

@@ -8,8 +8,8 @@ import pytest
 from recovery import WrongState
 from recovery.testing import run_claimable, sent
 from recovery.worker import Worker
+from tests.plugins.seeds import in_rounds
 from tests.plugins.steps import Bank, app_of, attention, run_to_end
-from tests.races.test_waiting import in_rounds
 
 
 @pytest.fixture

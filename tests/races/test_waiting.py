@@ -6,9 +6,8 @@ import pytest
 
 from recovery import App, Fenced, Message, WrongState
 from recovery.testing import run_claimable
+from tests.plugins.seeds import in_rounds
 from tests.plugins.steps import started
-
-in_rounds = pytest.mark.parametrize("rounds", [3, pytest.param(100, marks=pytest.mark.release(part="soaks"))])
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 
 from recovery import InvalidEnvelope, Queue
 from tests.plugins.commands import ROOT, Command, on_sqlite
-from tests.plugins.service import Api, ApiInThread
+from tests.plugins.service import Api, ApiInThread, older
 
 ANNOUNCED = {"Recovery-Protocol": "2"}
 EVERY_CALL = """
@@ -53,16 +53,6 @@ def newer(app):
             await send(event)
 
         await app(scope, receive, send_more)
-
-    return wrapped
-
-
-def older(app):
-    """Answer everybody as the client of 2c0ea14 is answered."""
-
-    async def wrapped(scope, receive, send):
-        kept = [header for header in scope.get("headers", ()) if header[0] not in (b"recovery-protocol", b"user-agent")]
-        await app(scope | {"headers": [*kept, (b"user-agent", b"Python-urllib/3.11")]}, receive, send)
 
     return wrapped
 

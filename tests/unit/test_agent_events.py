@@ -10,7 +10,7 @@ from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.agent import result_of
 from recovery.agents.coding.failures import obstacle
 from recovery.agents.coding.profiles import PROFILES, events
-from tests.unit.test_profiles import RECORDED
+from tests.unit.agent_output import RECORDED
 
 
 def claude(**fields):

@@ -1,6 +1,7 @@
 """The release check plants faults by replacing text. These tests fail if that text is no longer in the source."""
 
-from tests.proof.test_faults import ROOT, faults
+from tests.plugins.commands import ROOT
+from tests.proof.planted_faults import faults
 
 
 def test_each_planted_fault_finds_its_place():

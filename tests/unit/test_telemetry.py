@@ -14,8 +14,7 @@ from recovery.handlers import Finish
 from recovery.worker import Worker
 from tests.plugins.commands import on_sqlite
 from tests.plugins.queues import AUTH, envelope
-from tests.plugins.service import ApiInThread
-from tests.remote.test_releases import older
+from tests.plugins.service import ApiInThread, older
 
 
 @pytest.fixture

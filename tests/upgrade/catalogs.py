@@ -6,6 +6,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
+import recovery
+
 COLUMNS = """
     SELECT c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity::text,
         a.attcollation::regcollation::text, pg_get_expr(d.adbin, d.adrelid)
@@ -35,3 +37,12 @@ def _parts(sql: str) -> list[str]:
     if not sql.startswith("CREATE TABLE"):
         return sql.split()
     return sorted(" ".join(part.split()) for part in sql[sql.index("(") + 1 : sql.rindex(")")].split(","))
+
+
+def catalog_of(url):
+    """Return every table, column, constraint and index."""
+    engine = recovery.open_engine(url)
+    try:
+        return catalog(engine)
+    finally:
+        engine.dispose()

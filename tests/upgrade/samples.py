@@ -10,10 +10,12 @@ import re
 import shutil
 import sqlite3
 from contextlib import closing
+from dataclasses import asdict
 from pathlib import Path
 
 import sqlalchemy as sa
 
+from recovery import ManualClock, Queue
 from tests.plugins.pg_server import connect
 
 FOLDER = Path(__file__).parent / "released"
@@ -80,3 +82,24 @@ def grow(url, count):
     INSERT INTO effects SELECT reply_id, settled_at FROM outbox WHERE arrival > 100;
     COMMIT;"""
     run_script(url, script)
+
+
+def opened(url, prefix="", at=WRITTEN_AT):
+    """Open a sample, by default at the time when it was written."""
+    senders = {"agent-a", "agent-é"}
+    return Queue.open(url, table_prefix=prefix, clock=ManualClock(at), allowed_sources=senders)
+
+
+def check_rows(queue, release, told):
+    """Tasks and replies have every value that their release reported."""
+    replies = {reply.reply_id: reply for reply in queue.replies(limit=100_000)}
+    for old in told["tasks"] + told["replies"]:
+        new = asdict(replies[old["reply_id"]] if "reply_id" in old else queue.task(old["task_id"]))
+        expected = {name: old[name] for name in old.keys() & new.keys()}
+        if release == "905cba8":
+            expected["owner"] = old["last_owner"]
+            if "reply_id" not in old:
+                expected |= {name: json.loads(old[name] or "null") for name in ("payload", "result")}
+        if "reply_id" in old:
+            expected.pop("max_attempts", None)  # It is a setting of the dispatcher.
+        assert {name: new[name] for name in expected} == expected

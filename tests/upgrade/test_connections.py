@@ -16,34 +16,14 @@ from recovery.storage.schema import VERSION
 from tests.plugins.commands import Command
 from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.upgrade import samples
-from tests.upgrade.test_released import catalog_of, check_rows, opened
+from tests.upgrade.catalogs import catalog_of
+from tests.upgrade.engines import ENGINES, each, plain_engine, table_names
+from tests.upgrade.samples import check_rows, opened
 
-ENGINES = [
-    ("sqlite", "sqlite", {}),
-    ("postgresql", "postgresql+psycopg", {}),
-    ("postgresql", "postgresql+psycopg2", {}),
-    *([("sqlite", "sqlite", {"connect_args": {"autocommit": False}})] if sys.version_info >= (3, 12) else []),
-]
 AUTOCOMMIT = [
     *((backend, driver, {"isolation_level": "AUTOCOMMIT"}) for backend, driver, options in ENGINES if not options),
     *([("sqlite", "sqlite", {"connect_args": {"autocommit": True}})] if sys.version_info >= (3, 12) else []),
 ]
-
-
-def each(engines):
-    ids = [f"{driver}{options or ''}".replace(" ", "") for _, driver, options in engines]
-    return pytest.mark.parametrize(("backend", "driver", "options"), engines, indirect=["backend"], ids=ids)
-
-
-def plain_engine(url, driver=None, **options):
-    """An engine that recovery has not touched."""
-    url = sa.make_url(url)
-    default = "sqlite" if url.get_backend_name() == "sqlite" else "postgresql+psycopg"
-    return sa.create_engine(url.set(drivername=driver or default), poolclass=sa.NullPool, **options)
-
-
-def table_names(url, schema=None):
-    return sa.inspect(plain_engine(url)).get_table_names(schema)
 
 
 @each(ENGINES)

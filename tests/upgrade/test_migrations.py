@@ -22,6 +22,8 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.upgrade import samples
 from tests.upgrade.catalogs import catalog
+from tests.upgrade.commands import alembic
+from tests.upgrade.engines import run
 
 ROOT = Path(__file__).resolve().parents[2]
 PROCESSES = 8
@@ -79,15 +81,6 @@ def test_9_1_killed_at_any_statement(engine, empty_url, migrated_catalog):
         assert catalog(engine) == empty
     assert statement > 10
     assert catalog(engine) == migrated_catalog
-
-
-def alembic(*arguments, **environment):
-    """Run Alembic's own command in the checkout, and return what it prints."""
-    command = [sys.executable, "-m", "alembic", *arguments]
-    environment = {**os.environ, **environment}
-    ended = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout
 
 
 @pytest.mark.slow
@@ -174,13 +167,6 @@ def test_9_1_a_prefix_beside_other_tables(engine, empty_url):
     alembic("-x", f"url={empty_url}", "-x", "prefix=our_", "upgrade", "head")
     Queue.open(empty_url, table_prefix="our_").close()
     assert [entry for entry in catalog(engine) if "our_" not in str(entry)] == before
-
-
-def run(engine, *statements):
-    """Run statements of the host application."""
-    with engine.begin() as connection:
-        for statement in statements:
-            connection.exec_driver_sql(statement)
 
 
 TAKEN = {

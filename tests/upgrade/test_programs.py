@@ -15,7 +15,7 @@ from recovery.worker import Worker
 from tests.plugins.commands import ROOT, line, on_sqlite
 from tests.plugins.queues import AUTH, SETTINGS, envelope
 from tests.plugins.service import ApiInThread
-from tests.proof.test_docs import BLOCK, run
+from tests.proof.doc_blocks import BLOCK, run
 
 
 @contextlib.contextmanager

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import os
 import random
 import shutil
 import signal
 import time
-from dataclasses import asdict
 from functools import partial
 
 import pytest
@@ -32,41 +30,12 @@ from tests.plugins.databases import only_postgresql, only_sqlite
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.steps import app_of
 from tests.upgrade import samples
-from tests.upgrade.catalogs import catalog
-from tests.upgrade.test_migrations import alembic
+from tests.upgrade.catalogs import catalog_of
+from tests.upgrade.commands import alembic
+from tests.upgrade.samples import check_rows, opened
 
 DAY = 86_400
 each_release = pytest.mark.parametrize("release", samples.REVISIONS)
-
-
-def opened(url, prefix="", at=samples.WRITTEN_AT):
-    """Open a sample, by default at the time when it was written."""
-    senders = {"agent-a", "agent-é"}
-    return Queue.open(url, table_prefix=prefix, clock=ManualClock(at), allowed_sources=senders)
-
-
-def catalog_of(url):
-    """Return every table, column, constraint and index."""
-    engine = recovery.open_engine(url)
-    try:
-        return catalog(engine)
-    finally:
-        engine.dispose()
-
-
-def check_rows(queue, release, told):
-    """Tasks and replies have every value that their release reported."""
-    replies = {reply.reply_id: reply for reply in queue.replies(limit=100_000)}
-    for old in told["tasks"] + told["replies"]:
-        new = asdict(replies[old["reply_id"]] if "reply_id" in old else queue.task(old["task_id"]))
-        expected = {name: old[name] for name in old.keys() & new.keys()}
-        if release == "905cba8":
-            expected["owner"] = old["last_owner"]
-            if "reply_id" not in old:
-                expected |= {name: json.loads(old[name] or "null") for name in ("payload", "result")}
-        if "reply_id" in old:
-            expected.pop("max_attempts", None)  # It is a setting of the dispatcher.
-        assert {name: new[name] for name in expected} == expected
 
 
 @each_release

@@ -6,7 +6,7 @@ import pytest
 
 from recovery import ManualClock, Queue, SchemaMismatch, migrate, open_engine
 from recovery.storage.schema import tables
-from tests.upgrade.test_migrations import run
+from tests.upgrade.engines import run
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from recovery.storage.migrate import migration_sql
 from recovery.storage.schema import VERSION
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql
+from tests.upgrade.engines import plain_engine
 from tests.upgrade.samples import run_script
-from tests.upgrade.test_connections import plain_engine
 
 APP_FIRST = "CREATE SCHEMA IF NOT EXISTS app; SET search_path = app, public"
 

@@ -19,7 +19,7 @@ from recovery.storage.schema import VERSION
 from tests.plugins.commands import PATIENCE_SECONDS, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.upgrade import samples
-from tests.upgrade.test_connections import plain_engine
+from tests.upgrade.engines import plain_engine
 
 pytestmark = only_postgresql
 INTO_INBOX = (

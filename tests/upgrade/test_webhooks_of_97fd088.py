@@ -6,14 +6,14 @@ import json
 import pytest
 
 from recovery import Queue
-from tests.http.test_webhooks_in import PULL, github, post, standard, stripe
+from tests.http.webhooks import PULL, github, post, standard, stripe
 from tests.plugins.service import Api, ApiInThread
-from tests.upgrade.test_steps_of_97fd088 import released  # noqa: F401 - a fixture
+from tests.upgrade.commands import released as released
 
 pytestmark = pytest.mark.slow
 
 
-def test_14_21_it_stores_nothing_for_a_webhook_that_it_would_misread(released):  # noqa: F811
+def test_14_21_it_stores_nothing_for_a_webhook_that_it_would_misread(released):
     """Its other webhooks and its list keep working, and this release takes the redelivery."""
     with Queue.open(released.url) as queue, ApiInThread(released.url) as current:
         service, data = Api(released), json.dumps(PULL).encode()

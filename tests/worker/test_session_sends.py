@@ -14,8 +14,8 @@ from recovery import App, InvalidEnvelope, Misconfigured, Queue, migrate
 from recovery.storage.log import warn_once
 from recovery.testing import redirect, run_claimable, sent, temporary_queue
 from tests.plugins.databases import only_postgresql, only_sqlite
-from tests.worker.test_sessions import Point, plain
-from tests.worker.test_sessions import shop as shop
+from tests.worker.shop import Point, plain
+from tests.worker.shop import shop as shop
 
 coroutines = pytest.mark.parametrize("way", ["coroutines"], indirect=True)
 

@@ -1,6 +1,5 @@
 """A task function as one transaction, and handlers that leave one open (clauses 4.25 and 4.26)."""
 
-import functools
 import threading
 from contextlib import contextmanager, suppress
 
@@ -8,8 +7,7 @@ import pytest
 import sqlalchemy as sa
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from recovery import App, Finish, Later, Message, Misconfigured, Queue, Retry, progress, report_cost
 from recovery.handlers import Stopped, log, should_stop
@@ -18,62 +16,8 @@ from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
 from tests.plugins.commands import wait_for
 from tests.plugins.databases import only_postgresql, only_sqlite
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Point(Base):
-    __tablename__ = "points"
-    id: Mapped[int] = mapped_column(primary_key=True)
-    order_id: Mapped[int]
-
-
-class Shop:
-    """An application with an engine as it comes. Its functions are plain, or coroutines with an AsyncSession."""
-
-    def __init__(self, queue, url, way):
-        self.queue, self.app, self._is_async = queue, way.app, way.name == "coroutines"
-        url = url.replace("postgresql://", "postgresql+psycopg://")
-        self.engine = self.used_engine = sa.create_engine(url)
-        Base.metadata.create_all(self.engine)
-        self.app.session = sessionmaker(self.engine)
-        if self._is_async:
-            engine = create_async_engine(url.replace("sqlite:", "sqlite+aiosqlite:"), poolclass=sa.NullPool)
-            self.app.session, self.used_engine = async_sessionmaker(engine), engine.sync_engine
-        self.failures = []
-        self.app.on_failure(lambda error, claim: self.failures.append((type(error).__name__, claim.is_final)))
-
-    def task(self, **options):
-        def register(function):
-            @functools.wraps(function)
-            async def coroutine(session, *args, **kwargs):
-                return await session.run_sync(function, *args, **kwargs)
-
-            return self.app.task(coroutine if self._is_async else function, session=True, **options)
-
-        return register
-
-    def run(self, message):
-        task_id = self.queue.send(message).task_id
-        self.outcomes = run_claimable(self.queue, self.app)
-        assert self.engine.pool.checkedout() == 0
-        return self.queue.task(task_id)
-
-    def points(self):
-        with self.engine.connect() as connection:
-            return connection.scalars(sa.select(Point.order_id).order_by(Point.id)).all()
-
-
-@pytest.fixture
-def shop(open_queue, database_url, way):
-    shop = Shop(open_queue(principal="shop"), database_url, way)
-    yield shop
-    shop.engine.dispose()
-
-
-plain = pytest.mark.parametrize("way", ["main thread"], indirect=True)
+from tests.worker.shop import Base, Point, plain
+from tests.worker.shop import shop as shop
 
 
 def test_4_26_changes_messages_result_and_reply_are_committed_together(shop, caplog):

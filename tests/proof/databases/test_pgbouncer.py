@@ -7,31 +7,23 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextlib
-import os
-import shutil
-import subprocess
-import tempfile
 import threading
-import time
 from functools import partial
-from pathlib import Path
 
 import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
-from benchmarks.harness.postgres import give_to_server_user, server_user
 from recovery import App, CommitUnknown, Queue, Receiver, Unavailable, migrate
 from tests.plugins.databases import only_postgresql
 from tests.plugins.processes import exit_code, fork
 from tests.plugins.queues import AUTH, SETTINGS, envelope
+from tests.proof.databases.pgbouncer import SERVER_CONNECTIONS, START_SECONDS
 
 pytestmark = [pytest.mark.slow, only_postgresql]
-SERVER_CONNECTIONS = 2
 CLIENTS = 8
 ROUNDS = 30
-START_SECONDS = 10.0
 SETTINGS_OF_THE_DATABASE = {
     "synchronous_commit": "off",
     "lock_timeout": "71s",
@@ -40,49 +32,12 @@ SETTINGS_OF_THE_DATABASE = {
     "default_transaction_isolation": "repeatable read",
     "enable_seqscan": "on",
 }
-CONFIGURATION = """[databases]
-* = host={host} port={port} user={username} password={password}
-[pgbouncer]
-unix_socket_dir = {folder}
-auth_type = any
-pool_mode = transaction
-default_pool_size = {connections}
-"""
 ENDS_ITS_SESSION = """
 CREATE FUNCTION end_session() RETURNS trigger LANGUAGE plpgsql
 AS 'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(10); RETURN NULL; END';
 CREATE CONSTRAINT TRIGGER end_session AFTER UPDATE ON tasks DEFERRABLE INITIALLY {moment}
 FOR EACH ROW EXECUTE FUNCTION end_session()
 """
-
-
-@pytest.fixture(scope="module")
-def socket_folder(postgres_server):
-    """The folder with the socket of a PgBouncer in front of the server of the tests."""
-    program = shutil.which("pgbouncer", path=f"{os.environ.get('PATH')}:/usr/sbin")
-    assert program, "This test needs PgBouncer: apt-get install pgbouncer"
-    folder = Path(tempfile.mkdtemp(prefix="recovery-pgbouncer-"))
-    server = sa.make_url(postgres_server.admin_url)._asdict()
-    server["port"] = server["port"] or 5432
-    file = folder / "pgbouncer.ini"
-    file.write_text(CONFIGURATION.format(**server, folder=folder, connections=SERVER_CONNECTIONS))
-    give_to_server_user(folder)
-    # The shell ends PgBouncer when its input ends, and so when the tests end in whatever way.
-    script = '"$0" -q "$1" <&- & read -r line; kill $!'
-    guard = subprocess.Popen(["/bin/sh", "-c", script, program, file], stdin=subprocess.PIPE, **server_user())
-    until = time.monotonic() + START_SECONDS
-    while not list(folder.glob(".s.PGSQL.*")):
-        assert time.monotonic() < until, "PgBouncer did not start"
-        time.sleep(0.02)
-    yield folder
-    guard.communicate(b"\n")
-    shutil.rmtree(folder)
-
-
-@pytest.fixture
-def pooled(socket_folder):
-    """Returns the URL through PgBouncer for the URL of a database."""
-    return lambda url: f"postgresql://me@/{sa.make_url(url).database}?host={socket_folder}&port=6432"
 
 
 def work(url, client):

@@ -7,14 +7,14 @@ import pytest
 
 from recovery import Queue, migrate
 from tests.plugins.databases import only_postgresql
-from tests.proof.databases.test_pgbouncer import SERVER_CONNECTIONS, pooled, socket_folder  # noqa: F401 - fixtures
-from tests.upgrade.test_connections import plain_engine, table_names
+from tests.proof.databases.pgbouncer import SERVER_CONNECTIONS
+from tests.upgrade.engines import plain_engine, table_names
 
 pytestmark = [pytest.mark.slow, only_postgresql]
 
 
 @pytest.mark.parametrize("driver", [None, "postgresql+psycopg2"])
-def test_9_1_a_schema_behind_pgbouncer(empty_url, pooled, driver):  # noqa: F811
+def test_9_1_a_schema_behind_pgbouncer(empty_url, pooled, driver):
     url = pooled(empty_url)
     migrate(url if driver is None else plain_engine(url, driver), schema="jobs")
     with Queue.open(url, schema="jobs", principal="me") as queue:

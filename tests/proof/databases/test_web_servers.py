@@ -23,7 +23,6 @@ from recovery import Queue
 from tests.plugins.commands import on_sqlite, wait_for
 from tests.plugins.databases import only_postgresql
 from tests.plugins.ports import free_port
-from tests.proof.databases.test_pgbouncer import pooled, socket_folder  # noqa: F401 - fixtures
 from tests.proof.environments import ROOT, run
 
 pytestmark = pytest.mark.release(part="web")
@@ -133,7 +132,7 @@ def test_9_5_flask_under_uwsgi(store, database_url):
 
 
 @only_postgresql
-def test_9_19_flask_under_gunicorn_with_gevent_behind_pgbouncer(store, database_url, pooled):  # noqa: F811
+def test_9_19_flask_under_gunicorn_with_gevent_behind_pgbouncer(store, database_url, pooled):
     command = (sys.executable, "-m", "gunicorn", "--bind={address}", "--worker-class=gevent", "--workers=2", "wsgi:app")
     options = json.dumps({"connect_args": {"prepare_threshold": None}})
     variables = {"DATABASE_URL": pooled(database_url), "FLASK_SQLALCHEMY_ENGINE_OPTIONS": options, "HOME": str(store)}
@@ -148,7 +147,7 @@ def send_from_greenlets(url, when, count):
 
 
 @only_postgresql
-def test_9_19_greenlets_take_turns_at_a_full_pooler(database_url, pooled):  # noqa: F811
+def test_9_19_greenlets_take_turns_at_a_full_pooler(database_url, pooled):
     assert send_from_greenlets(pooled(database_url), "first", 50) == ""
     with Queue.open(database_url) as queue:
         assert queue.counts().received == 50

@@ -1,0 +1,56 @@
+"""Finds and runs the code blocks of the documentation. `test_docs.py` describes their conventions."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from shutil import which
+
+from tests.plugins.commands import ROOT
+
+PATIENCE_SECONDS = 120.0
+BLOCK = re.compile(r"^```(console|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+FILE_NAME = re.compile(r"# (\w+\.py)\n")
+INSTEAD = {
+    "make": 'exec {make} --dry-run --directory="$ROOT" "$@" > /dev/null',
+    "pip": '[ "$1" = install ]',
+    "recovery": 'case $1 in bench|torture) exec {recovery} "$@" --help > /dev/null;; *) exec {recovery} "$@";; esac',
+}
+"""Programs that stand in for others, so that nothing is installed or measured."""
+
+
+def run(language, text, folder):
+    """Run a block, and return what it prints. What runs in the background then is killed."""
+    programs = folder / ".programs"
+    programs.mkdir(exist_ok=True)
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    for name, script in INSTEAD.items():
+        (programs / name).write_text(
+            f"#!/bin/sh\n{script.format(make=which('make'), recovery=which(name, path=path))}\n"
+        )
+        (programs / name).chmod(0o700)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("RECOVERY_", "COLUMNS"))}
+    environment |= {
+        "HOME": str(folder),
+        "PATH": f"{programs}:{path}",
+        "PYTHONPATH": str(ROOT),
+        "ROOT": str(ROOT),
+    }
+    command = [sys.executable, "-c", text] if language == "python" else ["bash", "-euc", text]
+    with (folder / ".printed").open("w+") as printed:
+        process = subprocess.Popen(
+            command, cwd=folder, env=environment, stdout=printed, stderr=printed, stdin=subprocess.DEVNULL,
+            start_new_session=True,
+        )  # fmt: skip
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(PATIENCE_SECONDS)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        code = process.wait()
+        printed.seek(0)
+        output = printed.read()
+    assert code == 0, f"{text}\n{output}"
+    return output

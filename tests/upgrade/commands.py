@@ -1,0 +1,50 @@
+"""Other commands that the upgrade tests run: Alembic, and `recovery` of release 97fd088."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from recovery import migrate
+from tests.plugins.commands import ROOT, Command
+
+FIRM = """
+from sqlalchemy.orm import DeclarativeBase, Mapped, make_transient_to_detached, mapped_column
+class Base(DeclarativeBase):
+    pass
+class Customer(Base):
+    __tablename__ = "customers"
+    name: Mapped[str] = mapped_column(primary_key=True)
+def refund(customer):
+    return customer.name
+def handler(payload, task):
+    make_transient_to_detached(customer := Customer(name="ann"))
+    try:
+        raise KeyError
+    except KeyError:
+        names = [task.once(refund, customer), task.once(refund, customer)]
+        task.call("echo", {})
+    return names
+"""
+
+
+@pytest.fixture
+def released(tmp_path, empty_url):
+    """The command of 97fd088 on today's tables."""
+    archive = subprocess.check_output(["git", "archive", "97fd088", "recovery", "migrations"], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=tmp_path, check=True)
+    (tmp_path / "firm.py").write_text(FIRM)
+    migrate(empty_url)
+    command = Command(tmp_path, empty_url)
+    yield command
+    command.close()
+
+
+def alembic(*arguments, **environment):
+    """Run Alembic's own command in the checkout, and return what it prints."""
+    command = [sys.executable, "-m", "alembic", *arguments]
+    environment = {**os.environ, **environment}
+    ended = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stdout
