@@ -14,7 +14,7 @@ import pytest
 from recovery import Misconfigured, Queue, migrate
 from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
-from tests.agents.test_agents import git
+from tests.plugins.agents import git
 from tests.plugins.commands import wait_for
 
 CLAUDE = """#!/bin/sh
@@ -447,3 +447,65 @@ def test_15_21_a_done_commit_passes_or_its_worktree_is_kept_and_no_file_is_lost(
     for name in names:
         repositories = [shop.folder, *(link.parent for link in worktree.glob("*/.git"))]
         assert any(worktree.rglob(name)) or any(is_in_a_commit(folder, name) for folder in repositories), name
+
+
+def follow_up(shop, task, script="touch footer", **options):
+    task_id = shop.queue.continue_task(task.task_id, {"prompt": "More."}).task_id
+    shop.work(script, **options)
+    return shop.queue.task(task_id)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kept_file", ["", "local.env"])
+def test_15_21_a_follow_up_has_the_work_that_the_agent_did_on_another_branch(shop, kept_file):
+    first = shop.task(f"git switch -qc fix-cart; touch cart {kept_file}")
+    assert follow_up(shop, first, check="test -e cart").state == "done"
+
+
+@pytest.mark.slow
+def test_15_21_a_kept_worktree_follows_what_the_user_has_committed_on_the_branch(shop):
+    """The user moves a submodule, and commits the file for which the worktree was kept."""
+    first = shop.task(f"{WITH_SUBMODULE}; touch cart local.env")
+    (shop.home / "library/second").touch()
+    shop.commit(shop.home / "library")
+    git(shop.folder, "switch", "-q", first.result["branch"])
+    git(shop.folder, "submodule", "update", "-q", "--remote")
+    (shop.folder / "local.env").touch()
+    git(shop.folder, "add", "--force", "local.env")
+    shop.commit(shop.folder)
+    git(shop.folder, "switch", "-q", "-")
+    second = follow_up(shop, first, check="test -e library/second && test -e local.env")
+    assert second.result["changed_files"] == ["footer"]
+
+
+@pytest.mark.slow
+def test_15_21_a_large_ignored_folder_is_named_once(shop):
+    result = shop.task("mkdir lib; for n in $(seq 200); do touch lib/$n; done; touch z.env").result
+    assert result["uncommitted"] == ["lib", "z.env"]
+
+
+@pytest.mark.slow
+def test_15_18_a_folder_that_ignores_itself_keeps_its_time(shop):
+    script = "mkdir venv; echo '*' > venv/.gitignore; touch -t 202001010000 venv"
+    assert shop.task(script, check="test -d venv && test README -nt venv").state == "done"
+
+
+@pytest.mark.slow
+def test_15_19_the_agent_is_told_of_an_edit_that_no_commit_of_its_submodule_has(shop):
+    shop.task(f"{WITH_SUBMODULE}; echo second > library/README", check="grep second library/README")
+    shop.work("", check="true")
+    assert '"not_in_the_checked_commit": ["library/README"]' in shop.read("prompt")
+
+
+@pytest.mark.slow
+def test_15_22_a_projects_default_for_pythonpath_applies(shop, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    script = """touch cart.py; echo 'test "${PYTHONPATH:-src}" = src' > check.sh"""
+    assert shop.task(script, check="sh check.sh").state == "done"
+
+
+@pytest.mark.slow
+def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop, caplog):
+    (shop.folder / "node_modules").mkdir()
+    shop.task(f"echo node_modules >> .gitignore; ln -s {shop.folder}/node_modules .", check="true")
+    assert "node_modules is a link into your own checkout" in caplog.text

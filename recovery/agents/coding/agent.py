@@ -187,7 +187,10 @@ class AgentHandler:
     def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
         """Go on in the worktree that the checkpoint names, or else create one. Return the claim that names it."""
         checkpoint = checkpoint_of(claim)
-        commit = as_commit(self._result_of_parent(claim).get("commit"))
+        parent_result = self._result_of_parent(claim)
+        commit = as_commit(parent_result.get("commit"))
+        if self._check is not None:
+            self._check.note_parent_result(parent_result)
         name = str(checkpoint.get("worktree", ""))
         if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release has begun the task.
             name = Path(str(run.get("folder"))).name[:12]

@@ -15,7 +15,7 @@ from pathlib import Path, PurePath
 from typing import Final
 
 from recovery.agents.coding.checkouts import Checkout
-from recovery.agents.coding.git import git_records
+from recovery.agents.coding.git import git_records, git_succeeds
 from recovery.agents.programs.runs import read_stream
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
@@ -36,9 +36,14 @@ class ImportWatch:
         self._observer = checkout.home / "imports" / "sitecustomize.py"
         self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
-    def start(self) -> dict[str, str]:
-        """Return the variables with which the check must run. A project without Python files needs none."""
-        if not self._files:
+    def start(self, command: str) -> dict[str, str]:
+        """Return the environment variables that make the check report its imports.
+
+        A project that uses PYTHONPATH itself is not watched, because a default such as `PYTHONPATH ?= src` would no
+        longer apply.
+        """
+        search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
+        if not self._files or "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
             return {}
         self._observer.parent.mkdir()
         shutil.copyfile(OBSERVER, self._observer)

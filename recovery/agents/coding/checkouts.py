@@ -17,11 +17,17 @@ from recovery.agents.coding.git import common_folder, git, git_records, git_succ
 from recovery.agents.coding.places import CHECKOUT_PREFIX, WORKTREES, locked
 from recovery.agents.coding.uncommitted import files_for_check
 from recovery.handlers import Failed
+from recovery.model.encoding.display import one_line
 from recovery.storage.disk import remove_folder
+from recovery.storage.log import warn_once
 from recovery.storage.settings import data_folder, make_data_folder
 
 BUILD_RECORDS: Final = ("node_modules/.cache", "*.tsbuildinfo")
 """These would tell a build that its output, which the checkout lacks, is up to date."""
+LINK_WARNING: Final = (
+    "{link} is a link into your own checkout, so the check may test that code, and not the commit. "
+    "Install the dependencies in the command of --check."
+)
 RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
 """The files in which Python's installers write the absolute path of an environment or of a project."""
 RELOCATED_BYTES_MAX: Final = 1024 * 1024
@@ -58,23 +64,36 @@ class Checkout:
         (git_folder / "gitdir").write_bytes(os.fsencode(self.folder / ".git"))
         (self.folder / ".git").write_bytes(b"gitdir: " + os.fsencode(git_folder))
         git(self.folder, "reset", "--quiet", "--hard", "--no-recurse-submodules")
-        self._fill(Path())
+        for path in self._fill(Path()):
+            if path.is_symlink() and Path(os.path.realpath(path)).is_relative_to(repository.resolve()):
+                warning = LINK_WARNING.format(link=one_line(str(path.relative_to(self.worktree))))
+                warn_once(warning)
+                handlers.log(f"[check] Warning: {warning}")
 
-    def _fill(self, repository: Path) -> None:
-        """Add the submodules and the dependencies of one repository, given by its path in the worktree."""
+    def _fill(self, repository: Path) -> list[Path]:
+        """Add the submodules and dependencies of the repository at this relative path. Return the dependencies."""
         source = self.worktree / repository
         target = self.folder / repository
         for name, commit in _submodules(target).items():
             if (source / name / ".git").exists():
                 _clone(source / name, target / name, commit)
                 self._fill(repository / name)
-        for path in files_for_check(source, self.patterns, self.worktree):
+        paths = list(files_for_check(source, self.patterns, self.worktree))
+        parents = {parent for path in paths for parent in path.parents if parent.is_relative_to(source)}
+        missing_parents = [parent for parent in parents if not self._target_of(parent).exists()]
+        for path in paths:
             self._copy(path)
+        for parent in missing_parents:  # Git may list the contents of a `.venv`, and not the folder itself.
+            shutil.copystat(parent, self._target_of(parent))
+        return paths
+
+    def _target_of(self, source: Path) -> Path:
+        return self.folder / source.relative_to(self.worktree)
 
     def _copy(self, source: Path) -> None:
         """Copy a file or a folder of the worktree. Links and scripts in the copy refer to the checkout instead."""
         handlers.raise_if_interrupted()
-        target = self.folder / source.relative_to(self.worktree)
+        target = self._target_of(source)
         status = source.lstat()
         if stat.S_ISDIR(status.st_mode):
             target.mkdir(parents=True, exist_ok=True)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds
+from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
 from recovery.agents.coding.uncommitted import unpushed_submodules, unsaved_work
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
@@ -97,7 +97,6 @@ class Worktree:
 
     def _return_to_branch(self) -> None:
         """Check the branch out again in a kept worktree. The user may have committed in either place since."""
-        checkout = ("checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules")
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
             git(self.folder, "branch", "--force", self.branch)
@@ -107,7 +106,35 @@ class Worktree:
                 "in that worktree, then run the task again.",
                 retryable=False,
             )
-        git(self.folder, *checkout, self.branch)
+        try:
+            self._remove_files_that_the_branch_has()
+            git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
+            self._update_stale_submodules(read_stream(self._kept))
+        except Failed as error:
+            remedy = f"The kept worktree {self.folder} cannot follow the branch {self.branch}. Update it by hand."
+            raise Failed(remedy, str(error), retryable=False) from error
+
+    def _remove_files_that_the_branch_has(self) -> None:
+        """Delete the uncommitted files that the user has since committed unchanged, because they block the checkout."""
+        added = ("diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", self.branch, "--")
+        for name in git_records(self.folder, *added):
+            if (self.folder / name).is_file():
+                stored = git(self.folder, "rev-parse", f"{self.branch}:{name}")
+                if git(self.folder, "hash-object", "--", name) == stored:
+                    (self.folder / name).unlink()
+
+    def _update_stale_submodules(self, kept_commit: str) -> None:
+        """Update the submodules that the branch has moved since `kept_commit`. The next commit would revert them."""
+        for name, commit in self._initialized_submodules().items():
+            checked_out = git(self.folder / name, "rev-parse", "HEAD")
+            if checked_out != commit and checked_out in git(self.folder, "ls-tree", kept_commit, "--", name):
+                git(self.folder, "submodule", "--quiet", "update", "--checkout", "--recursive", "--", name)
+
+    def _initialized_submodules(self) -> dict[str, str]:
+        """Return the commit that the index has for each submodule that is checked out, by its path."""
+        return {
+            name: commit for name, commit in gitlinks(self.folder).items() if (self.folder / name / ".git").exists()
+        }
 
     def _is_ancestor(self, older: str, newer: str) -> bool:
         return git_succeeds(self.folder, "merge-base", "--is-ancestor", older, newer)
@@ -187,6 +214,8 @@ class Worktree:
         # A git that was killed has left its lock.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
         git(self.folder, "add", "--all")
+        if submodules := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
+            git(self.folder, "update-index", "--", *submodules)
         if not git_succeeds(self.folder, "diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--"):
             options = ("--quiet", "--no-verify", "--allow-empty", "--cleanup=whitespace")
             git(self.folder, "commit", *options, "--message", message)
@@ -209,6 +238,8 @@ class Worktree:
         if not branch:  # The agent has detached HEAD, and nothing would keep its commits.
             branch = f"{self.branch}-{commit[:12]}"
             git(self.folder, "branch", "--force", branch)
+        if branch != self.branch:
+            self._move_branch_to(commit)
         sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
         result: dict[str, Any] = {}
         if unsaved := self._unsaved_paths():
@@ -225,6 +256,14 @@ class Worktree:
             git(self.repository, "branch", "--delete", "--force", self.branch)
             return result
         return result | {"branch": branch}
+
+    def _move_branch_to(self, commit: str) -> None:
+        """Point the task's branch at the work that the agent did on another one, because a follow-up starts from it."""
+        with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
+            tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
+            if not self._is_ancestor(tip, commit):
+                git(self.folder, "branch", "--force", f"{self.branch}-{tip[:12]}", tip)
+            git(self.folder, "branch", "--force", self.branch, commit)
 
     def _remove_expired(self) -> None:
         """Remove the repository's worktrees that have been kept for seven days, and checkouts as old as that."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from itertools import islice
 from pathlib import Path, PurePath
 from typing import Final
 
@@ -25,6 +27,8 @@ PROJECT_FILES: Final = (
     "*.csproj", "CMakeLists.txt", "Cargo.toml", "Gemfile", "build.gradle*", "composer.json", "go.mod", "package.json",
     "pom.xml", "pyproject.toml", "setup.py",
 )  # fmt: skip
+FILES_OF_FOLDER_MAX: Final = 10
+"""An ignored folder with more files of work than this is named as a whole, so that it does not hide other work."""
 IGNORED: Final = "!! "
 """How `git status --porcelain` marks an ignored path."""
 
@@ -36,20 +40,30 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
     """
     sources = _source_folders(top)
 
+    @cache
     def is_wanted(path: Path) -> bool:
-        lineage = _lineage(path, top)
-        is_named = any(_matches(folder.relative_to(worktree), patterns) for folder in lineage)
-        return is_named or any(_is_dependency(folder) for folder in lineage if folder not in sources)
+        if path == top:
+            return False
+        is_named = bool(patterns) and _matches(path.relative_to(worktree), patterns)
+        return is_wanted(path.parent) or is_named or (path not in sources and _is_dependency(path))
 
     def is_leaf(path: Path) -> bool:
         return is_wanted(path) or (not patterns and _is_disposable(path, top))
 
-    yield from filter(is_wanted, _ignored(top, is_leaf=is_leaf))
+    yield from filter(is_wanted, _descend(_ignored(top), is_leaf=is_leaf))
 
 
 def ignored_paths(top: Path) -> list[Path]:
     """Return what git ignores, with a folder as one path, and with the caches last."""
-    return sorted(_ignored(top, is_leaf=lambda _: True), key=lambda path: (_is_cache(path, top), path))
+    return sorted(_ignored(top), key=lambda path: (_is_cache(path, top), path))
+
+
+def changes_in_submodules(top: Path) -> Iterator[Path]:
+    """Yield the new and modified files that are not committed in their submodule."""
+    for nested in (top / name for name in gitlinks(top)):
+        if (nested / ".git").exists():
+            yield from (nested / record[3:] for record in _status(nested))
+            yield from changes_in_submodules(nested)
 
 
 def _is_cache(path: Path, top: Path) -> bool:
@@ -64,8 +78,11 @@ def unsaved_work(top: Path) -> Iterator[Path]:
         return any(_is_disposable(folder, top) for folder in _lineage(path, top) if folder not in sources)
 
     yield from (top / record[3:] for record in _status(top))
-    for path in _ignored(top, is_leaf=is_disposable):
-        yield from _changed_clones(path) if is_disposable(path) else [path]
+    for ignored in _ignored(top):
+        paths = _descend([ignored], is_leaf=is_disposable)
+        work = (file for path in paths for file in (_changed_clones(path) if is_disposable(path) else [path]))
+        files = list(islice(work, FILES_OF_FOLDER_MAX + 1))
+        yield from files if len(files) <= FILES_OF_FOLDER_MAX else [ignored]
     for nested in (top / name for name in gitlinks(top)):
         if (nested / ".git").exists():
             if _has_unpushed_commits(nested):
@@ -123,12 +140,17 @@ def _status(top: Path, *options: str) -> list[str]:
     return git_records(top, "status", "--porcelain", "-z", *everything, *options)
 
 
-def _ignored(top: Path, *, is_leaf: Callable[[Path], bool]) -> Iterator[Path]:
-    """Yield the files that git ignores. A folder for which `is_leaf` is true is yielded in place of its files."""
-    paths = [top / record[3:] for record in _status(top, "--ignored=matching") if record.startswith(IGNORED)]
+def _ignored(top: Path) -> list[Path]:
+    """Return the paths that git ignores. An ignored folder is one path."""
+    return [top / record[3:] for record in _status(top, "--ignored=matching") if record.startswith(IGNORED)]
+
+
+def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iterator[Path]:
+    """Yield the files below these paths. A folder that is unreadable, or for which `is_leaf` is true, is one path."""
+    paths = list(starts)
     while paths:
         path = paths.pop()
-        if path.is_symlink() or not path.is_dir() or is_leaf(path):
+        if path.is_symlink() or not path.is_dir() or not os.access(path, os.R_OK | os.X_OK) or is_leaf(path):
             yield path
         else:
             paths.extend(path.iterdir())
@@ -146,7 +168,7 @@ def _matches(path: Path, patterns: Sequence[str]) -> bool:
 def _is_dependency(path: Path) -> bool:
     if path.name == "deps":
         return path.with_name("mix.exs").exists()
-    is_virtual_environment = (path / "pyvenv.cfg").exists()
+    is_virtual_environment = os.access(path / "pyvenv.cfg", os.F_OK)  # Unlike `exists`, this never raises.
     return is_virtual_environment or _matches(path, DEPENDENCIES)
 
 
