@@ -35,10 +35,14 @@ def upgrade() -> None:
         sa.Column("queue", key, nullable=False),
         sa.Column("minute_at", sa.Double, nullable=False),
         sa.Column("function", key, nullable=False),
+        sa.Column("wait_minutes", sa.Integer, nullable=False, autoincrement=False),
         sa.Column("number", sa.BigInteger, nullable=False, autoincrement=False),
         sa.Column("run_count", sa.Integer, nullable=False),
+        sa.Column("median_seconds", sa.Double, nullable=False),
         sa.Column("longest_seconds", sa.Double, nullable=False),
-        sa.PrimaryKeyConstraint("queue", "minute_at", "function", "number", name=f"pk_{prefix}task_deleted_runs"),
+        sa.PrimaryKeyConstraint(
+            "queue", "minute_at", "function", "wait_minutes", "number", name=f"pk_{prefix}task_deleted_runs"
+        ),
     )
 
 

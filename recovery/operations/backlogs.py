@@ -16,18 +16,22 @@ from recovery.model.overview import Concern
 from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import suggested, suggested_app
 from recovery.model.workload import busy_text, slots_of
-from recovery.operations.growth import STEP_SECONDS, History
-from recovery.operations.sampling import Sample, complete_sample, first_claimed_at, is_work, waiting_since
+from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
+from recovery.operations.sampling import Sample, complete_sample, first_claimed_at, is_work
 from recovery.operations.workload import MINUTE, WorkloadRepository
 from recovery.repositories.base import Repository, first_by
+from recovery.repositories.deleted_runs import DeletedRunRepository
 from recovery.repositories.keys import SEPARATOR
 from recovery.repositories.tasks.lists import function_name
+from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import rounded_down
 from recovery.storage.schema import in_state
 
 BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
 RECENT_SECONDS: Final = 900
+KEY_HISTORY_SECONDS_MIN: Final = 600
+"""If `keep` leaves less history than this, a key's backlog is judged only as part of its queue."""
 SLOTS_FACTOR_MAX: Final = 10
 SAMPLED_SHARE_MIN: Final = 0.1
 """If a backlog has a smaller share of all tasks, a thin sample says too little about it."""
@@ -98,7 +102,9 @@ class Backlogs(Repository):
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
         waited = self.now - backlog.oldest_at
-        history = self._history(status.queue, backlog) if waited >= MINUTE else None
+        stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
+        can_be_judged = waited >= MINUTE and (backlog.key is None or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
+        history = self._history(status.queue, backlog) if can_be_judged else None
         limit = status.limit
         rates = [] if limit is None or limit.rate is None else [1 / Pace.of(limit.rate).interval_seconds]
         if history is not None:
@@ -180,12 +186,13 @@ class Backlogs(Repository):
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
-            history.limit_to(self.now - min(backlog.oldest_at, deleted_until))
             if backlog.key is not None:  # The summaries do not tell keys apart.
-                history.assume_same_rate_before(self.now - deleted_until)
+                history.limit_to(self.now - deleted_until)
             else:
-                for row in self._workload.deleted_runs([queue], backlog.oldest_at - MINUTE):
-                    history.add_deleted(float(row.run_count), self.now - row.minute_at, self.now - deleted_until)
+                for row in DeletedRunRepository(self.unit).waits(queue, earliest):
+                    # Counting them later in their minute would inflate the past backlog, and so hide growth.
+                    start_age = int((self.now - row.minute_at) // STEP_SECONDS)
+                    history.add(float(row.run_count), start_age + row.wait_minutes * MINUTE_STEPS, start_age)
         return history
 
     def _add(

@@ -14,11 +14,16 @@ from recovery.model.intervals import is_interval, stored_times
 from recovery.model.messages import Ack
 from recovery.repositories import ScheduleRepository, Unit
 from recovery.repositories.schedules import ScheduleTimeRow
+from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions
 
 ROW_LOCK_SECONDS: Final = 1.0
 MINUTE_SECONDS: Final = 60.0
+TOO_MANY_SCHEDULES: Final = (
+    "Firing the due schedules took longer than an interval, so some of its times are missed. "
+    "Use longer intervals, or one schedule whose function sends the other tasks."
+)
 
 logger = logging.getLogger("recovery")
 
@@ -51,7 +56,11 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
     for row in upcoming:
         if is_interval(row.cron) and row.error is None:
             with suppress(InvalidEnvelope):
-                waits.append(stored_times(row.cron, "UTC").next_after(now) - now)
+                times = stored_times(row.cron, "UTC")
+                next_at = times.next_after(now)
+                waits.append(next_at - now)
+                if len(acks) > 1 and spent_seconds > times.next_after(next_at) - next_at:
+                    warn_once(TOO_MANY_SCHEDULES)
     return Fired([ack for ack in acks if ack], min(waits) - spent_seconds)
 
 

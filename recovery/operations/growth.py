@@ -50,23 +50,8 @@ class History:
             (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
     def limit_to(self, seconds: float) -> None:
-        """Judge only the last seconds. With `keep`, the arrivals before the oldest waiting task are unknown."""
+        """Judge only the last `seconds`, because the earlier history is incomplete."""
         self.reliable_steps = min(self.reliable_steps, max(1, int(seconds // STEP_SECONDS)))
-
-    def add_deleted(self, count: float, oldest_seconds: float, newest_seconds: float) -> None:
-        """Spread deleted starts over the minute that began `oldest_seconds` ago, up to `newest_seconds` ago."""
-        oldest_age = int(oldest_seconds // STEP_SECONDS)
-        newest_age = min(oldest_age, max(oldest_age - MINUTE_STEPS + 1, int(newest_seconds // STEP_SECONDS)))
-        for age in range(newest_age, oldest_age + 1):
-            self.add(count / (oldest_age + 1 - newest_age), self.steps, age)
-
-    def assume_same_rate_before(self, stored_seconds: float) -> None:
-        """Make up for deleted starts, by assuming the rate of the last seconds, whose tasks are still stored."""
-        stored_steps = max(1, int(stored_seconds // STEP_SECONDS))
-        starts_per_step = (sum(self.started[-stored_steps:]) + 1) / stored_steps
-        for age in range(stored_steps, self.reliable_steps):
-            self.add(max(0.0, starts_per_step - self.started[self._position(age)]), self.steps, age)
-            self.is_estimate = True
 
     def _position(self, age: int) -> int:
         return self.steps - 1 - min(max(age, 0), self.steps - 1)

@@ -14,9 +14,9 @@ from recovery.model.filters import PAGE_MAX, TaskFilter  # noqa: F401 - released
 from recovery.model.inputs.costs import USD_MAX, cost_text
 from recovery.model.messages import EVENT_PREFIX, QUESTION_ATTEMPTS, QueueStatus, Task
 from recovery.model.validation import is_text_key
-from recovery.operations.sampling import waiting_since
 from recovery.repositories import LimitRepository, ListRepository, Unit, WorkerRepository
 from recovery.repositories.base import Repository
+from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_parked, is_running
 from recovery.storage.settings import Settings

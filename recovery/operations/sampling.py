@@ -15,11 +15,10 @@ from typing import Any, Final
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.model.exchange import Declined
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.entries import TASK
-from recovery.repositories.tasks.put_off import is_put_off
+from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values
 from recovery.storage.schema import Tables
 
@@ -107,20 +106,6 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     """Whether a task is for a worker: not a question, an event, a wait for one, or a result that a person recorded."""
     is_done_on_receipt = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
-
-
-def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
-    """Select when a task began to wait for its next start.
-
-    A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
-    """
-    tasks = tables.tasks
-    return sa.case(
-        (tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at),
-        (tasks.c.last_error.is_(None), tasks.c.available_at),  # The usual case needs no lookup.
-        (is_put_off(tables, Declined.PAUSED), tasks.c.received_at),
-        else_=tasks.c.available_at,
-    )
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:

@@ -31,6 +31,8 @@ SAMPLES: Final = 400
 MINUTE: Final = 60
 HOUR: Final = 3_600
 WAITS: Final = (Kind.SUSPENDED.value, Kind.SLEPT.value)
+DELETED_RUNS_PER_MINUTE_MAX: Final = 20
+"""How many of each minute's deleted runs count towards a function's usual time."""
 BACKLOGS_MAX: Final = 3
 """Of how many long backlogs the start is read in full."""
 
@@ -131,7 +133,8 @@ class WorkloadRepository(Repository):
         for row in rows.values():
             usual[row.queue, row.function].seconds.append(max(0.0, row.seconds, row.earlier or 0.0))
         for row in self.deleted_runs(queues):
-            usual[row.queue, row.function].seconds.append(row.longest_seconds)
+            typical_count = min(int(row.run_count), DELETED_RUNS_PER_MINUTE_MAX) - 1
+            usual[row.queue, row.function].seconds += [row.median_seconds] * typical_count + [row.longest_seconds]
         return dict(usual)
 
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:

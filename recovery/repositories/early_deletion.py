@@ -1,7 +1,7 @@
-"""`keep`: delete a task that has gone well before the retention is over (clause 8.22).
+"""Implements the `keep` option, which deletes successful tasks before the retention period ends (clause 8.22).
 
-Each such task has a row in `task_deletions` from its receipt on, so nothing has to happen when it ends, and no large
-table needs another index.
+A task with `keep` gets a row in `task_deletions` as soon as it is received. Ending the task therefore costs no extra
+write, and no large table needs another index.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
+from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables
 from recovery.storage.settings import RETENTION_SECONDS_MIN
@@ -27,18 +28,25 @@ from recovery.storage.settings import RETENTION_SECONDS_MIN
 PAGE_ROWS: Final = 1_000
 RECHECK_SECONDS_MIN: Final = 30.0
 RECHECK_SHARE: Final = 0.1
-"""A task that something holds back is checked again after this share of the time since its end, or receipt."""
+"""The delay before a task that cannot be deleted yet is checked again, as a fraction of the task's age.
+
+The age is measured from the task's end or, if the task is still open, from its receipt.
+"""
 UNDELIVERED_SECONDS: Final = 600.0
-"""A reply that has kept its task for so long beyond `keep` is probably never collected."""
+"""A reply that is still undelivered this long after its task's `keep` expired will probably never be collected."""
 
 
-class KeptRow(NumberedRow):
-    """What decides whether a task can be deleted early. `has_own_id` is None if it has no row in `task_deletions`."""
+class EarlyDeletionRow(NumberedRow):
+    """The columns that determine whether a task can be deleted early.
+
+    `has_own_id` is None if the task has no row in `task_deletions`.
+    """
 
     queue: str
     function: str | None
     state: str
     received_at: float
+    waiting_since: float
     claimed_at: float | None
     ended_at: float | None
     fence: int
@@ -53,117 +61,155 @@ class KeptRow(NumberedRow):
     has_own_id: bool | None
     is_replaced: bool | None
 
-    def has_gone_well(self) -> bool:
+    def is_done_or_replaced(self) -> bool:
         return self.state == states.DONE or bool(self.keep and self.is_replaced)
 
     def is_part_of_caller(self) -> bool:
-        """Whether it is a question or a wait for an event. These have no `keep`, and go with their caller."""
+        """Return whether the task is a workflow's question or event wait.
+
+        Such tasks have no `keep` of their own, and are deleted together with their caller.
+        """
         return self.max_attempts == QUESTION_ATTEMPTS and self.caller is not None
 
     def has_undelivered_reply(self) -> bool:
         return self.recipient is not None and self.reply_state != states.SENT
 
     def kept_until(self) -> float:
-        """Return when its own `keep` ends, or infinity if it has none or is still open."""
+        """Return the time at which the task's own `keep` expires, or infinity if it has no `keep` or is still open."""
         if self.keep is None or self.has_own_id is None or self.ended_at is None:
             return math.inf
         return self.ended_at + max(self.keep, RETENTION_SECONDS_MIN if self.has_own_id else 0)
 
 
 class Position(NamedTuple):
-    """A place in the order in which tasks are checked."""
+    """A pagination cursor into `task_deletions`, which is scanned in order of check time and task number."""
 
     check_at: float = 0.0
     number: int = 0
 
 
-class Due(NamedTuple):
-    """The tasks that can be deleted now, children first, and where to go on. `after` is None at the end."""
+class DeletableBatch(NamedTuple):
+    """A batch of tasks that can be deleted now, ordered with children before their parents.
 
-    rows: list[KeptRow]
+    `after` is the cursor for the next batch, or None if this is the last batch.
+    """
+
+    rows: list[EarlyDeletionRow]
     after: Position | None
 
 
 def deletion_row(number: int, message: NewMessage, now: float, *, is_replaced: bool) -> dict[str, Any]:
-    """Return the row of a new task that has `keep`. A debounce can end a task with a key before it is claimable."""
+    """Return the `task_deletions` row for a new task that has `keep`.
+
+    The first check is scheduled for `keep` seconds after the earliest time at which the task could end. For a task with
+    a key that time is now, because a debounce can cancel the task before it becomes claimable.
+    """
     earliest_end = message.times(now)[0] if message.key is None else now
     check_at = earliest_end + (message.keep or 0.0)
     return {"number": number, "check_at": check_at, "has_own_id": message.has_own_id(), "is_replaced": is_replaced}
 
 
 class EarlyDeletionRepository(Repository):
-    """Finds the tasks whose `keep` has ended. `RetentionRepository` deletes them."""
+    """Finds the tasks whose `keep` has expired. `RetentionRepository` deletes them."""
 
     def add(self, rows: Sequence[dict[str, Any]]) -> None:
-        """Store the rows of new tasks."""
-        if self.backend.has_one_writer:  # SQLite reuses numbers, and the purge of an earlier release leaves these rows.
+        """Insert the `task_deletions` rows for new tasks."""
+        # SQLite reuses task numbers, and a purge by an earlier release leaves stale rows in this table.
+        if self.backend.has_one_writer:
             self._forget([row["number"] for row in rows])
         self.insert(self.tables.deletions, rows)
 
     def mark_replaced(self, numbers: Sequence[int]) -> None:
-        """Record that a debounce, and not a person, has cancelled these tasks."""
+        """Record that these tasks were cancelled by a debounce rather than by a person."""
         self._update(numbers, is_replaced=True)
 
     def has_due(self) -> bool:
-        """Whether any task has to be checked."""
+        """Return whether any task is due to be checked for early deletion."""
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
-    def find_due(self, after: Position) -> Due:
-        """Check the next tasks whose time has come. The caller must delete those that this returns."""
+    def find_due(self, after: Position) -> DeletableBatch:
+        """Check the next page of tasks that are due for a check, and return the tasks that can be deleted now.
+
+        The caller must delete the returned tasks. Each other task is either scheduled for a later check or, if it can
+        never be deleted early, removed from `task_deletions`.
+        """
         now = float(self.execute(sa.select(NOW)).scalar_one())
-        page = [Position(*row) for row in self.execute(_due(self.tables), until=now, **after._asdict())]
+        page = [Position(*row) for row in self.execute(_lock_due(self.tables), until=now, **after._asdict())]
+        is_full = len(page) == PAGE_ROWS
+        if len(shortened := self._shortened(page)) < len(page):
+            page = shortened
+            is_full = True
         rows = self._rows(self.tables.tasks.c.number, [position.number for position in page])
-        hopeless = {position.number for position in page} - {row.number for row in rows if row.keep is not None}
-        later = defaultdict[float, list[int]](list)
+        ineligible = {position.number for position in page} - {row.number for row in rows if row.keep is not None}
+        rechecks = defaultdict[float, list[int]](list)
         candidates = []
         for row in rows:
             if row.keep is None:
                 continue
             if row.ended_at is None:
                 wait_seconds = max(row.keep, RECHECK_SHARE * (now - row.received_at))
-                later[_rounded_up(now + wait_seconds)].append(row.number)
-            elif not row.has_gone_well():
-                hopeless.add(row.number)
+                rechecks[_rounded_up(now + wait_seconds)].append(row.number)
+            elif not row.is_done_or_replaced():
+                ineligible.add(row.number)
             elif row.kept_until() > now:
-                later[_rounded_up(row.kept_until())].append(row.number)
+                rechecks[_rounded_up(row.kept_until())].append(row.number)
             else:
                 candidates.append(row)
-        requests = self._requests(candidates)
-        deletable = {row.number: row for request in requests.values() for row in _deletable(request, now)}
+        requests = self._lock_requests(candidates)
+        deletable = {row.number: row for request in requests.values() for row in _deletable_tasks(request, now)}
         failed = {root for root, request in requests.items() if any(map(_has_failed, request))}
         for row in candidates:
             if (row.root or row.number) in failed:
-                hopeless.add(row.number)
+                ineligible.add(row.number)
             elif row.number not in deletable:
                 wait_seconds = max(RECHECK_SECONDS_MIN, RECHECK_SHARE * (now - (row.ended_at or now)))
-                later[_rounded_up(now + wait_seconds)].append(row.number)
-        self._forget(sorted(hopeless))
-        for check_at, numbers in later.items():
+                rechecks[_rounded_up(now + wait_seconds)].append(row.number)
+        self._forget(sorted(ineligible))
+        for check_at, numbers in rechecks.items():
             self._update(numbers, check_at=check_at)
-        return Due(list(deletable.values()), page[-1] if len(page) == PAGE_ROWS else None)
+        return DeletableBatch(list(deletable.values()), page[-1] if is_full else None)
 
     def held_by_reply(self) -> tuple[str, str] | None:
-        """Return the queue and the recipient of a task that would long be gone if its reply had been delivered."""
+        """Find a task whose early deletion is long overdue because its reply is undelivered.
+
+        Return the task's queue and the reply's recipient, or None if there is no such task.
+        """
         tasks = self.tables.tasks
         outbox = self.tables.outbox
         deletions = self.tables.deletions
         is_overdue = tasks.c.ended_at + tasks.c.keep + UNDELIVERED_SECONDS < NOW_ONCE
-        is_no_key = ~deletions.c.has_own_id | (tasks.c.ended_at + RETENTION_SECONDS_MIN < NOW_ONCE)
+        is_deduplication_over = ~deletions.c.has_own_id | (tasks.c.ended_at + RETENTION_SECONDS_MIN < NOW_ONCE)
         is_undelivered = outbox.c.recipient.is_not(None) & (outbox.c.state != states.SENT)
         held = sa.select(tasks.c.queue, outbox.c.recipient).join_from(
             deletions, tasks, tasks.c.number == deletions.c.number
         )
         held = held.join(outbox, outbox.c.number == tasks.c.number)
         row = self.execute(
-            held.where(tasks.c.state == states.DONE, is_overdue, is_no_key, is_undelivered).limit(1)
+            held.where(tasks.c.state == states.DONE, is_overdue, is_deduplication_over, is_undelivered).limit(1)
         ).first()
         return None if row is None else (row.queue, row.recipient)
 
-    def _requests(self, rows: Sequence[KeptRow]) -> dict[int, list[KeptRow]]:
-        """Return all tasks of the requests to which these belong, by the number of the first.
+    def _shortened(self, page: list[Position]) -> list[Position]:
+        """Cut a page once its tasks have more than a page of descendants, so that the transaction stays short."""
+        if len(page) < 2:
+            return page
+        root = self.tables.inbox.c.root
+        sizes = sa.select(root, sa.func.count()).where(is_among(root, "numbers", is_one=False), root.is_not(None))
+        numbers = among_parameter("numbers", [position.number for position in page])
+        rows: Any = self.execute(sizes.group_by(root), **numbers).all()
+        descendants = dict(rows)
+        total = 0
+        for length, position in enumerate(page, start=1):
+            total += descendants.get(position.number, 0)
+            if total > PAGE_ROWS:
+                return page[:length]
+        return page
 
-        The rows are locked and then read again, because `continue_task` or `replay` may have come first. A request
-        is left out if it has an open task, or a row that cannot be locked.
+    def _lock_requests(self, rows: Sequence[EarlyDeletionRow]) -> dict[int, list[EarlyDeletionRow]]:
+        """Lock and return all tasks of the requests that `rows` belong to, grouped by the root task's number.
+
+        A request is omitted if it has an open task or a row that cannot be locked. The rows are read again after
+        locking, because `continue_task` or `replay` may have changed them in between.
         """
         roots = sorted({row.root or row.number for row in rows})
         ended = [request for request in self._read_requests(roots) if all(row.ended_at is not None for row in request)]
@@ -172,25 +218,25 @@ class EarlyDeletionRepository(Repository):
         requests = self._read_requests([request[0].number for request in ended])
         return {request[0].number: request for request in requests if all(row.number in locked for row in request)}
 
-    def _read_requests(self, roots: Sequence[int]) -> list[list[KeptRow]]:
+    def _read_requests(self, roots: Sequence[int]) -> list[list[EarlyDeletionRow]]:
         requests = {row.number: [row] for row in self._rows(self.tables.tasks.c.number, roots)}
         for row in self._rows(self.tables.inbox.c.root, list(requests)):
             requests[row.root or row.number].append(row)
         return list(requests.values())
 
     def _lock(self, table: sa.Table, numbers: Sequence[int]) -> set[int]:
-        """Lock the rows that nobody else has locked, and return their numbers."""
+        """Lock the rows with these numbers, skipping any that are already locked. Return the numbers acquired."""
         if not numbers:
             return set()
         rows = sa.select(table.c.number).where(is_among(table.c.number, "numbers", is_one=len(numbers) == 1))
         locking = rows.with_for_update(skip_locked=True)
         return set(self.execute(locking, **among_parameter("numbers", numbers)).scalars())
 
-    def _rows(self, column: sa.Column[int], numbers: Sequence[int]) -> list[KeptRow]:
+    def _rows(self, column: sa.Column[int], numbers: Sequence[int]) -> list[EarlyDeletionRow]:
         if not numbers:
             return []
-        statement = _kept_tasks(self.tables, column, is_one=len(numbers) == 1)
-        return self.fetch(KeptRow, statement, **among_parameter("numbers", numbers))
+        statement = _select_tasks(self.tables, column, is_one=len(numbers) == 1)
+        return self.fetch(EarlyDeletionRow, statement, **among_parameter("numbers", numbers))
 
     def _update(self, numbers: Sequence[int], **values: Any) -> None:
         self._change(sa.update(self.tables.deletions).values(values), numbers)
@@ -204,34 +250,37 @@ class EarlyDeletionRepository(Repository):
             self.execute(statement.where(is_listed), **among_parameter("numbers", numbers))
 
 
-def _has_failed(row: KeptRow) -> bool:
-    return row.ended_at is not None and not row.has_gone_well()
+def _has_failed(row: EarlyDeletionRow) -> bool:
+    return row.ended_at is not None and not row.is_done_or_replaced()
 
 
-def _deletable(request: Sequence[KeptRow], now: float) -> list[KeptRow]:
+def _deletable_tasks(request: Sequence[EarlyDeletionRow], now: float) -> list[EarlyDeletionRow]:
     """Return the tasks of a request that can be deleted now, children before their parents."""
-    if not all(row.has_gone_well() for row in request):
+    if not all(row.is_done_or_replaced() for row in request):
         return []
     newest_first = sorted(request, key=lambda row: -row.number)
-    staying: set[int | None] = set()
+    retained: set[int | None] = set()
     for row in newest_first:
-        has_own_reason = row.has_undelivered_reply() or (row.kept_until() > now and not row.is_part_of_caller())
-        if has_own_reason or row.number in staying:
-            staying |= {row.number, row.parent, row.root}
-    if staying and any(row.budget_usd is not None for row in request):
-        return []  # A continuation has to count all costs of its request.
-    staying |= {row.number for row in request if row.is_part_of_caller() and row.caller in staying}
-    return [row for row in newest_first if row.number not in staying]
+        must_be_kept = row.has_undelivered_reply() or (row.kept_until() > now and not row.is_part_of_caller())
+        if must_be_kept or row.number in retained:
+            retained |= {row.number, row.parent, row.root}
+    if retained and any(row.budget_usd is not None for row in request):
+        return []  # Keep the whole request, because a continuation must count all of its costs.
+    retained |= {row.number for row in request if row.is_part_of_caller() and row.caller in retained}
+    return [row for row in newest_first if row.number not in retained]
 
 
 def _rounded_up(at: float) -> float:
-    """Round a time up to ten seconds, so that many rows share one UPDATE."""
+    """Round a timestamp up to a multiple of ten seconds, so that many rows can share one UPDATE."""
     return math.ceil(at / 10) * 10.0
 
 
 @cache
-def _due(tables: Tables) -> sa.Select[Any]:
-    """Lock the next rows whose time has come. Processes that delete at the same time take different ones."""
+def _lock_due(tables: Tables) -> sa.Select[Any]:
+    """Build the query that locks the next page of `task_deletions` rows whose check time has passed.
+
+    It uses SKIP LOCKED, so concurrent processes get different rows.
+    """
     deletions = tables.deletions
     order = (deletions.c.check_at, deletions.c.number)
     after = sa.tuple_(sa.bindparam("check_at", type_=sa.Double), sa.bindparam("number", type_=sa.BigInteger))
@@ -240,8 +289,8 @@ def _due(tables: Tables) -> sa.Select[Any]:
 
 
 @cache
-def _kept_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa.Select[Any]:
-    """Select the tasks whose value of a column is among `:numbers`."""
+def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa.Select[Any]:
+    """Build the query that reads an `EarlyDeletionRow` for each task whose value in `column` is in `:numbers`."""
     tasks = tables.tasks
     inbox = tables.inbox
     outbox = tables.outbox
@@ -250,6 +299,7 @@ def _kept_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa.S
         *tasks.c["number", "queue", "state", "ended_at", "fence", "keep", "max_attempts", "caller", "budget_usd"],
         *tasks.c["received_at", "claimed_at"],
         function_name(tables),
+        waiting_since(tables).label("waiting_since"),
         *inbox.c["parent", "root"],
         outbox.c.recipient,
         outbox.c.state.label("reply_state"),

@@ -1,4 +1,4 @@
-"""Delete what is old, and make claims invalid that were given before the database was restored."""
+"""Deletes old tasks and receipts, and invalidates existing claims after the database is restored from a backup."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.deleted_runs import DeletedRunRepository
-from recovery.repositories.early_deletion import EarlyDeletionRepository, KeptRow, Position
+from recovery.repositories.early_deletion import EarlyDeletionRepository, EarlyDeletionRow, Position
 from recovery.repositories.entries import DATABASE, RESTORE, JournalEntryRepository
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.endings import EndingRepository
@@ -20,12 +20,12 @@ from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, first_fence, in_state, is_running
 
 DELETED_MAX: Final = 1_000
-"""How many tasks are deleted in one transaction."""
+"""The maximum number of old tasks that one transaction deletes."""
 RECEIPTS_MAX: Final = 1_000
 
 
 class ChainRow(NumberedRow):
-    """What decides whether a task of a chain can be deleted."""
+    """The columns that determine whether a task in a chain can be deleted."""
 
     task_id: str
     state: str
@@ -34,43 +34,49 @@ class ChainRow(NumberedRow):
 
 
 class ReceivedRow(ChainRow):
-    """A task that may be the root of an old chain."""
+    """A task read by the purge scan, which looks for the roots of chains that are old enough to delete."""
 
     root: int | None
     received_at: float
     now: float
 
 
-class Purged(NamedTuple):
-    """What one transaction has deleted, and the number to go on after, or None at the end."""
+class PurgeResult(NamedTuple):
+    """The result of one purge transaction.
+
+    `after` is the task number after which the next transaction continues, or None if the purge is complete.
+    """
 
     after: int | None
     deleted: int = 0
     late_seconds: float = 0.0
-    """For how long all of these tasks could have been deleted."""
+    """How far the purge is behind: the time since the last of these tasks became old enough to delete."""
     has_rival: bool = False
-    """Whether another process has deleted some of them first."""
+    """Whether a concurrent process deleted some of the selected tasks first."""
 
 
 class RetentionRepository(Repository):
-    """Deletes old tasks with all that belongs to them, and receipts."""
+    """Deletes old receipts, and old tasks together with all of their related rows."""
 
-    def delete_after(self, number: int) -> Purged:
+    def delete_after(self, number: int) -> PurgeResult:
         """Delete up to 1,000 old tasks that were received after the task with this number.
 
-        A task and its retries go together. If they are more than fit, the first task goes last.
+        A root task is deleted together with its descendants and retries. If the chain does not fit into one batch, the
+        root is deleted last.
         """
         if JournalEntryRepository(self.unit).is_retained(self.settings.retention_seconds):
-            return Purged(None)
-        page = self.fetch(ReceivedRow, _first_tasks(self.tables), after=number, limit=DELETED_MAX)
+            return PurgeResult(None)
+        page = self.fetch(ReceivedRow, _tasks_after(self.tables), after=number, limit=DELETED_MAX)
         now = page[0].now if page else 0.0
         until = now - self.settings.retention_seconds
         old = [row for row in page if row.received_at <= until]
         roots = [row for row in old if row.root is None and row.ended_at is not None and row.ended_at <= until]
-        TaskLeases(self.unit).lock(row.task_id for row in roots if row.state != states.DONE)  # Against a retry.
-        with_chain = self._with_chain(roots)
+        # Lock the roots that could still be retried, to prevent a concurrent retry.
+        TaskLeases(self.unit).lock(row.task_id for row in roots if row.state != states.DONE)
+        with_chain = self._roots_with_chain(roots)
         rows: list[ChainRow] = []
-        # Only younger tasks follow a young one. But old ones can follow those of a clock that was ahead.
+        # Stop at a task that is too young, because all later tasks are younger still. The exception is a time in the
+        # future: it came from a clock that was ahead, and old tasks can follow it.
         after = page[-1].number if len(page) == DELETED_MAX and not until < page[-1].received_at <= now else None
         for root in roots:
             chain = self._old_chain(root, until) if root.number in with_chain else [root]
@@ -80,38 +86,45 @@ class RetentionRepository(Repository):
                 after = root.number - 1
                 break
         if not rows:
-            return Purged(after)
+            return PurgeResult(after)
         deleted = self._delete(rows)
         late_seconds = until - max(row.ended_at or 0.0 for row in rows)
-        return Purged(after, deleted, late_seconds, has_rival=deleted < len(rows))
+        return PurgeResult(after, deleted, late_seconds, has_rival=deleted < len(rows))
 
     def delete_early(self, after: Position) -> tuple[int, Position | None]:
-        """Delete the next tasks whose `keep` has ended. Return their number, and where to go on or None at the end."""
+        """Delete the next batch of tasks whose `keep` has expired.
+
+        Return how many tasks were deleted, and the cursor for the next batch (None after the last batch).
+        """
         rows, following = EarlyDeletionRepository(self.unit).find_due(after)
         if not rows:
             return 0, following
         deleted = self._delete(rows)
-        # Last, because all processes that delete share these rows. Locking them earlier could deadlock.
+        # Do this last: all deleting processes share these rows, so locking them earlier could deadlock.
         DeletedRunRepository(self.unit).add([row for row in rows if not row.is_part_of_caller()])
         return deleted, following
 
-    def _with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
-        """Return the numbers of the roots that have a task below them, or a retry."""
+    def _roots_with_chain(self, roots: Sequence[ChainRow]) -> set[int]:
+        """Return the numbers of the root tasks that have a child or a retry."""
         if not roots:
             return set()
         numbers = among_parameter("numbers", [row.number for row in roots])
         return set(self.execute(_roots_among(self.tables.inbox, is_one=len(roots) == 1), **numbers).scalars())
 
     def _old_chain(self, first: ChainRow, until: float) -> list[ChainRow]:
-        """Return a root and all tasks below it, if all of them ended before `until`, else nothing."""
+        """Return all tasks in a root's chain if all of them ended by the time `until`, and otherwise an empty list."""
         chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
         retryable = [row.task_id for row in chain[1:] if row.state != states.DONE]
-        if TaskLeases(self.unit).lock(retryable):  # Nobody can retry these now. Look again who has.
+        # The lock prevents new retries. Read the chain again to see any that were created before it.
+        if TaskLeases(self.unit).lock(retryable):
             chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
         return chain if all(row.ended_at is not None and row.ended_at <= until for row in chain) else []
 
-    def _delete(self, rows: Sequence[ChainRow | KeptRow]) -> int:
-        """Delete tasks with their messages, replies and journals. Fences go on from the highest of them."""
+    def _delete(self, rows: Sequence[ChainRow | EarlyDeletionRow]) -> int:
+        """Delete tasks with their messages, replies and other related rows, and return how many were deleted.
+
+        The initial fence for new tasks is raised to the highest deleted fence, so that fences are never reused.
+        """
         is_one = len(rows) == 1
         numbers = among_parameter("numbers", [row.number for row in rows])
         outbox = self.tables.outbox
@@ -133,21 +146,24 @@ class RetentionRepository(Repository):
         return self.execute(_delete(self.tables.inbox, is_one=is_one), **numbers).rowcount
 
     def raise_first_fence(self, fence: int, subject: str = DATABASE) -> None:
-        """Let the fences of new tasks begin above this one."""
+        """Ensure that claims on tasks created from now on get fencing tokens greater than `fence`."""
         journal = self.tables.journal
         if fence <= self.execute(sa.select(first_fence(journal))).scalar_one():
             return
         entry = {"number": 0, "subject": subject, "fence": fence, "attempt": 0, "owner": "", "reason": ""}
         insert = self.backend.insert_new(journal, "number", "subject", "fence")
         self.execute(insert.values(entry | {"claimed_at": NOW, "ended_at": NOW}))
-        # Every send reads these entries, and only the highest matters.
+        # Delete the lower entries, because every send reads them and only the highest matters.
         of_deletions = (journal.c.number == 0, journal.c.subject == DATABASE)
         lower = sa.select(journal.c.fence).where(*of_deletions, journal.c.fence < fence).correlate(None)
         is_lower = journal.c.fence.in_(lower.with_for_update(skip_locked=True))
         self.execute(sa.delete(journal).where(*of_deletions, is_lower))
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
-        """Delete up to 1,000 receipts that are twice as old as tasks may be. Return the last id, or None at the end."""
+        """Delete up to 1,000 receipts with ids after `reply_id` that are older than twice the retention period.
+
+        Return the last deleted id, or None if there was nothing to delete.
+        """
         if JournalEntryRepository(self.unit).is_retained(2 * self.settings.retention_seconds):
             return None
         receipts = self.tables.receipts
@@ -161,9 +177,10 @@ class RetentionRepository(Repository):
         return str(ids[-1])
 
     def end_claims(self) -> None:
-        """Make every claim and delivery invalid that was ever given (clause 8.11)."""
+        """Invalidate all claims and deliveries issued so far, as is needed after a restore (clause 8.11)."""
         now: float = self.execute(sa.select(NOW)).scalar_one()
-        # Nobody knows which fences were given after the copy was made. No task is claimed 1,000 times a second.
+        # Fences issued after the backup are unknown. The time in milliseconds exceeds all of them, because no task is
+        # claimed 1,000 times a second.
         fence = max(int(now * 1_000), self.execute(sa.select(first_fence(self.tables.journal))).scalar_one() + 1)
         self.raise_first_fence(fence, RESTORE)
         new: dict[str, Any] = {"fence": fence, "owner": None, "claimed_at": None}
@@ -182,8 +199,8 @@ class RetentionRepository(Repository):
 
 
 @cache
-def _first_tasks(tables: Tables) -> sa.Select[Any]:
-    """Select tasks in order of receipt."""
+def _tasks_after(tables: Tables) -> sa.Select[Any]:
+    """Build the query for the next `:limit` tasks after the number `:after`, in order of receipt."""
     tasks = tables.tasks
     inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
@@ -195,7 +212,7 @@ def _first_tasks(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _chain(tables: Tables) -> sa.Select[Any]:
-    """Select the tasks below the root `:root`, and all retries."""
+    """Build the query for all descendants and retries in the chain whose root is `:root`."""
     tasks = tables.tasks
     inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)

@@ -185,6 +185,43 @@ def test_8_22_a_key_that_falls_behind_is_still_reported(queue, stored_after):
     assert kinds_of_attention(queue) == ["falling_behind"]
 
 
+def test_8_22_a_backlog_that_grows_by_batches_is_still_reported(queue, stored_after):
+    """Each hour, 60 tasks arrive and 40 start."""
+    for _ in range(5):
+        queue.send_all([Message("default", {}, **SHORT)] * 60)
+        for _ in range(4):
+            queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 10)])
+            stored_after(900)
+    queue.send_all([Message("default", {}, **SHORT)] * 60)
+    stored_after(60)
+    assert kinds_of_attention(queue) == ["falling_behind"]
+
+
+def test_8_22_deleted_runs_that_started_together_show_the_usual_time(queue, clock, stored_after):
+    queue.send_all([Message("default", {}, **SHORT)] * 10)
+    slow, *quick = queue.claim_batch("w", 10)
+    clock.advance(1)
+    queue.finish_batch([(claim, None) for claim in quick])
+    clock.advance(59)
+    queue.finish(slow, None)
+    assert stored_after(100) == set()
+    queue.send("default", {}, **SHORT)
+    queue.claim("w")
+    clock.advance(200)
+    queue.note_worker("w", slots=[WorkerSlots(("default",), 2)])
+    (concern,) = queue.overview().attention
+    assert "usually takes 1.0 s" in concern.sentence
+
+
+def test_8_22_large_requests_are_deleted_over_several_pages(queue, stored_after):
+    queue.send_all([Message("default", {}, **SHORT)] * 12)
+    for claim in queue.claim_batch("w", 12):
+        queue.finish(claim, None, then=[Message("mail", {}, **SHORT)] * 100)
+    finish_all(queue, "mail")
+    finish_all(queue, "mail")
+    assert stored_after(100) == set()
+
+
 def test_8_22_deleted_successes_and_long_runs_still_count(queue, clock, stored_after):
     queue.send_all([Message("default", {}, **SHORT)] * 32)
     slow, retried, *quick = queue.claim_batch("w", 32)

@@ -203,7 +203,7 @@ def _facts(queue: Queue, schedule: Schedule, *, with_notes: bool) -> Iterator[tu
     yield "Sends", f"to {schedule.queue!r} as {schedule.sender!r}"
     if isinstance(schedule.options, dict) and type(usd := schedule.options.get("budget_usd")) is float:
         yield "Budget", f"{dollars(usd)} for each request"
-    if keep_seconds := schedule.options.get("keep"):
+    if isinstance(schedule.options, dict) and (keep_seconds := schedule.options.get("keep")):
         yield "Keeps", f"each task that is done for {ago(keep_seconds)}"
     yield "Next", str(schedule.paused) if schedule.next_at is None else local(schedule.next_at)
     if schedule.question and (question := queue.task(schedule.question)):

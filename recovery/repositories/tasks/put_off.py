@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.model.exchange import Unpauses
+from recovery.model.exchange import Declined, Unpauses
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, UNPAUSE, Kind
 from recovery.repositories.rows import TaskRow
@@ -76,3 +76,17 @@ def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
     """
     was_given_back = in_state(tables.tasks, states.PENDING) & tables.tasks.c.last_error.is_not(None)
     return was_given_back & (of_last_attempt(tables, "kind") == str(kind))
+
+
+def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
+    """Select when a task began to wait for its next start.
+
+    A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
+    """
+    tasks = tables.tasks
+    return sa.case(
+        (tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at),
+        (tasks.c.last_error.is_(None), tasks.c.available_at),  # The usual case needs no lookup.
+        (is_put_off(tables, Declined.PAUSED), tasks.c.received_at),
+        else_=tasks.c.available_at,
+    )
