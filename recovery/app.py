@@ -29,7 +29,7 @@ from recovery.model.messages import DEFAULT_QUEUE, SENDER, Claim, Duration, Repl
 from recovery.model.options import ATTEMPTS_LIMIT, OPTIONS
 from recovery.model.schedules import FUNCTION_PREFIX, NAME_BYTES_MAX, ONCE, check_firing
 from recovery.model.validation import NAMES_MAX, TIME_MAX, checked_int, checked_seconds, checked_text, is_text_key
-from recovery.model.workflows.approvals import check_guard
+from recovery.model.workflows.approvals import check_approval_options
 from recovery.queue import Queue
 from recovery.storage.settings import Backoff, SettingsArguments, checked_backoff
 
@@ -85,7 +85,7 @@ class Route:
     overlap: bool = False
 
     def __post_init__(self) -> None:
-        check_guard(self.approval, self.approval_valid_seconds)
+        check_approval_options(self.approval, self.approval_valid_seconds)
         if self.function is None:
             handlers.wants_claim(self.handler)
         _check_queue_limits(self.slots, self.pause_after)
@@ -430,7 +430,7 @@ class App:
 
         A function's own `approval` takes precedence. Calling this again without `approval` keeps the earlier value.
         """
-        check_guard(approval, approval_valid_seconds)
+        check_approval_options(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
         shared = self._function_routes(name)
         shared.slots = self.defaults.get("slots") if slots is None else slots
@@ -546,7 +546,7 @@ def _checked_defaults(defaults: Mapping[str, Any] | None) -> dict[str, Any]:
     for name in options.keys() - names:
         remedy = _OPTION_REMEDIES.get(name, f"Its options are {', '.join(sorted(names))}.")
         raise Misconfigured(f"defaults cannot have the option {name}. {remedy}")
-    check_guard(options.get("approval"), options.get("approval_valid_seconds"))
+    check_approval_options(options.get("approval"), options.get("approval_valid_seconds"))
     _check_queue_limits(options.get("slots"), options.get("pause_after"))
     return options
 

@@ -22,13 +22,13 @@ from recovery.queue import Queue, database_runtime
 from recovery.queue.async_queue import THREADS_MAX, call_in
 from recovery.queue.methods import Methods
 from recovery.queue.places import check_test_bind, default_schemas
-from recovery.storage.backends import backend_of, check_tls, is_url_of, needs_code_of
+from recovery.storage.backends import backend_of, check_tls, is_url_of, needs_application_credentials
 from recovery.storage.forks import notice_fork, reset_after_fork
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Settings, is_service, url_or_default
 from recovery.storage.transactions import Transactions
 from recovery.storage.urls import read_url
-from recovery.task_session import WAY_OUT, TaskSession, is_in_greenlet, open_sessions, task_session
+from recovery.task_session import OWN_TRANSACTION_HINT, TaskSession, is_in_greenlet, open_sessions, task_session
 
 R = TypeVar("R")
 SessionFactory = Callable[[], Any]
@@ -40,12 +40,12 @@ NO_SENDER: Final = 'The message has no sender. Give the App a name: recovery.App
 WITHOUT_CONTEXT: Final = (
     "A thread has sent a message while {name!r} was running. If that function started the thread, the message is "
     "outside its session: a retry would send it again, and on SQLite it waits for the function's own writes. Send it "
-    f"from the function itself. {WAY_OUT}"
+    f"from the function itself. {OWN_TRANSACTION_HINT}"
 )
 OUT_OF_REACH: Final = (
     "The function {name!r} sends to an App that reaches its tables through another search path or role, so the message "
     "is committed outside its session, and a retry would send it again. Give that App the same URL, and name its "
-    f"schema with schema=. {WAY_OUT}"
+    f"schema with schema=. {OWN_TRANSACTION_HINT}"
 )
 
 worker_queue: Final[ContextVar[tuple[Queue, AppDatabase] | None]] = ContextVar("recovery.worker_queue", default=None)
@@ -156,7 +156,7 @@ class AppDatabase:
                 return send()
             from sqlalchemy.util import greenlet_spawn
 
-            async with session.task_turn():
+            async with session.task_lock():
                 if session.is_open():
                     return await greenlet_spawn(send)
         return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
@@ -270,7 +270,7 @@ class AppDatabase:
                 with suppress(Exception):  # An App with `url` needs no working factory in order to send.
                     engine = engine_of(factory)
             if factory is not None and engine is not None:
-                if is_url_of(engine, url) or needs_code_of(engine, url):
+                if is_url_of(engine, url) or needs_application_credentials(engine, url):
                     return engine
                 others[factory] = engine
         for factory, engine in others.items():

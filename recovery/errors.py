@@ -234,7 +234,7 @@ class Overloaded(RecoveryError):
     retryable = True
 
 
-def settles_doubt(error: RecoveryError) -> bool:
+def reveals_commit_outcome(error: RecoveryError) -> bool:
     """Return whether an error reveals what is stored, when a call is repeated after a lost COMMIT.
 
     Only `Fenced` and `PayloadCollision` do. After any other error, it is still unknown whether the COMMIT succeeded.

@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session, SessionTransaction
 
 R = TypeVar("R")
-WAY_OUT: Final = "To store it whether or not the attempt succeeds, write function.using(own_transaction=True)."
+OWN_TRANSACTION_HINT: Final = (
+    "To store it whether or not the attempt succeeds, write function.using(own_transaction=True)."
+)
 MUST_AWAIT: Final = (
     "In an async function with session=True, a send joins the function's session, and so has to be awaited: "
     "await function.send_async(...)"
@@ -49,15 +51,15 @@ NOT_AWAITED: Final = (
 )
 IN_A_FORK: Final = (
     "A forked process cannot send in the session of {name!r}, so this message was not stored. Return the values to "
-    f"that function, and send them there. A shared pool needs the start method 'spawn'. {WAY_OUT}"
+    f"that function, and send them there. A shared pool needs the start method 'spawn'. {OWN_TRANSACTION_HINT}"
 )
 HAS_FAILED: Final = (
     "The attempt of {name!r} has already been rolled back, so this message was not stored. Wait for your threads and "
-    f"asyncio tasks before the function ends, and start shared ones in on_start. {WAY_OUT}"
+    f"asyncio tasks before the function ends, and start shared ones in on_start. {OWN_TRANSACTION_HINT}"
 )
 IS_ROLLING_BACK: Final = (
     "The session of {name!r} is rolling back or in use by another thread, so this message was not stored. Send it "
-    f"afterwards. {WAY_OUT}"
+    f"afterwards. {OWN_TRANSACTION_HINT}"
 )
 FOREIGN_SAVEPOINT: Final = (
     "Another thread or asyncio task of {name!r} is inside begin_nested(), whose rollback would undo this message, so "
@@ -74,7 +76,7 @@ HOLDS_LOCK: Final = (
 )
 
 
-class Guard(Protocol):
+class AttemptSessions(Protocol):
     """The interface through which a `TaskSession` gets the SQLAlchemy sessions of an attempt from the worker."""
 
     engine: Engine
@@ -98,13 +100,13 @@ class TaskSession:
     The worker and the function's threads or asyncio tasks share the session. Locks let only one use it at a time.
     """
 
-    def __init__(self, name: str | None, queue: Queue, guard: Guard, *, is_async: bool) -> None:
+    def __init__(self, name: str | None, queue: Queue, guard: AttemptSessions, *, is_async: bool) -> None:
         """Set up the locks for an attempt of the task function `name`. `queue` is the worker's queue."""
         self.name = name
         self.is_async = is_async
         self.tables = queue.settings.tables
         self.transactions = database_runtime(queue).transactions
-        self.thread_turn: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
+        self.thread_lock: AbstractContextManager[Any] = nullcontext() if is_async else threading.RLock()
         self.has_sent = False
         """True once a send has joined this session implicitly, that is, without `on(session)`."""
         self._saw_other_commit = False
@@ -138,7 +140,7 @@ class TaskSession:
             task_session.reset(session_token)
 
     @asynccontextmanager
-    async def task_turn(self) -> AsyncIterator[None]:
+    async def task_lock(self) -> AsyncIterator[None]:
         """Acquire the lock that lets only one asyncio task use the session at a time.
 
         The lock is reentrant, so that the session's event listeners can send messages too.
@@ -241,7 +243,7 @@ class TaskSession:
 
     @asynccontextmanager
     async def _checked_turn(self) -> AsyncIterator[None]:
-        async with self.task_turn():
+        async with self.task_lock():
             self._check_usable()
             yield
 
@@ -253,11 +255,11 @@ class TaskSession:
     @contextmanager
     def _turn(self) -> Iterator[None]:
         with ExitStack() as stack:
-            stack.enter_context(self.thread_turn)
+            stack.enter_context(self.thread_lock)
             if self.is_async and is_in_greenlet() and self.is_open():  # Such as in another session's listener.
                 from sqlalchemy.util import await_only
 
-                turn = self.task_turn()
+                turn = self.task_lock()
                 await_only(turn.__aenter__())
                 stack.callback(lambda: await_only(turn.__aexit__(None, None, None)))
             yield

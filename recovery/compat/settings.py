@@ -41,7 +41,7 @@ class FormerSettings:
 
     __slots__ = ()
 
-    def _take_former(self: Any) -> None:
+    def _apply_deprecated_settings(self: Any) -> None:
         for name in ("lease_seconds", "backoff"):
             if getattr(self, f"delivery_{name}") is None:
                 warn(f"delivery_{name}=None", f"Give it the same value as {name}.")

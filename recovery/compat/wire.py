@@ -136,7 +136,7 @@ def for_unnamed_steps(update: Update) -> Update:
     return replace(update, notes=None, step=step, failed_step=failed_step)
 
 
-def former_answer(headers: Mapping[str, str], method: str, path: str) -> Callable[[bytes], Any] | None:
+def v1_response_converter(headers: Mapping[str, str], method: str, path: str) -> Callable[[bytes], Any] | None:
     """Return a function that converts a JSON response for a protocol 1 client, or None if no conversion is needed."""
     if not is_v1_client(headers) or (route := V1_ROUTES.get(f"{method} {path}")) is None:
         return None

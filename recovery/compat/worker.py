@@ -51,7 +51,7 @@ class FormerWorkerMethods:
     is_retiring = _StateAttribute[bool]()
     gap_ended_at = _StateAttribute[float]()
 
-    def _take_overrides(self) -> None:
+    def _install_overrides(self) -> None:
         for name in ("may_claim", "has_open"):
             if getattr(type(self), name) is not getattr(FormerWorkerMethods, name):
                 setattr(self.execution_state, name, getattr(self, name))

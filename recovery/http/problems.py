@@ -42,7 +42,7 @@ NOT_FOUND: Final = "There is no such task, or this token may not see it."
 UNKNOWN: Final = "The outcome is unknown. Repeat the same request."
 
 
-class Answer(JSONResponse):
+class JsonResponse(JSONResponse):
     """A JSON response whose body ends with a newline, so that it prints cleanly in a terminal."""
 
     def render(self, content: Any) -> bytes:
@@ -61,7 +61,7 @@ class Problem(Exception):
         self.limit = limit
         self._more = more
 
-    def response(self) -> Answer:
+    def response(self) -> JsonResponse:
         """Return the `application/problem+json` response for this error."""
         members: dict[str, Any] = {
             "status": self.status,
@@ -73,7 +73,7 @@ class Problem(Exception):
         headers = {"Retry-After": str(members.get("retry_after", 1))} if self.status in (429, 503) else {}
         headers |= {"WWW-Authenticate": "Bearer"} if self.status == 401 else {}
         headers |= {"Connection": "close"} if self.status in (408, 413) else {}  # The rest of the body is not read.
-        return Answer(
+        return JsonResponse(
             {name: value for name, value in members.items() if value is not None},
             status_code=self.status,
             headers=headers,
@@ -103,7 +103,9 @@ def problem_of(error: RecoveryError | Problem) -> Problem:
     return Problem(status, sentence, field or None, limit, error=name, identity=identity)
 
 
-def answering_errors(endpoint: Callable[[Request], Awaitable[Response]]) -> Callable[[Request], Awaitable[Response]]:
+def with_problem_responses(
+    endpoint: Callable[[Request], Awaitable[Response]],
+) -> Callable[[Request], Awaitable[Response]]:
     """Wrap an endpoint so that a Problem or a library error becomes an `application/problem+json` response."""
 
     async def answer(request: Request) -> Response:

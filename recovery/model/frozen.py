@@ -10,7 +10,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def quick_maker(frozen: Callable[P, T]) -> Callable[P, T]:
+def fast_constructor(frozen: Callable[P, T]) -> Callable[P, T]:
     """Return a faster constructor for a frozen dataclass with slots.
 
     The generated `__init__` calls `object.__setattr__` for each field, which is noticeable at thousands of tasks per

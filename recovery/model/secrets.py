@@ -63,7 +63,7 @@ def has_argument(payload: Any, wanted: str) -> bool:
     return False
 
 
-def stored_part(wanted: str) -> str:
+def search_substring(wanted: str) -> str:
     """Return a substring that occurs in the stored JSON of every payload that matches the argument search `wanted`.
 
     SQL can use it to narrow down the candidates for `has_argument`.

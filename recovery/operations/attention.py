@@ -461,7 +461,9 @@ class _Survey(Repository):
 
     def skipping_schedules(self) -> Iterator[Concern]:
         """Yield the schedules that skip runs because their last task is still open, but not waiting for an answer."""
-        if skipping := [one for one in ScheduleRepository(self.unit).held_up(SKIPS_MIN) if one.question is None]:
+        if skipping := [
+            one for one in ScheduleRepository(self.unit).blocked_by_overlap(SKIPS_MIN) if one.question is None
+        ]:
             last_tasks = [schedule.last_task_id for schedule in skipping]
             yield _skipped_runs(kinds.SCHEDULES_SKIPPING, skipping, last_tasks, "an earlier task has ended")
 

@@ -18,7 +18,7 @@ from recovery.operations.attention import overview
 from recovery.repositories import CallerRepository, Unit
 from recovery.repositories.early_deletion import EarlyDeletionRepository
 from recovery.repositories.tasks.queries import UNREADABLE, decoded
-from recovery.storage.backends.postgresql.migrations import SPLIT, repair_of_split
+from recovery.storage.backends.postgresql.migrations import SPLIT, sql_to_move_misplaced_tables
 from recovery.storage.backends.sqlite import mounts as sqlite_mounts
 from recovery.storage.backends.sqlite.checkpoints import can_lose_commits
 from recovery.storage.backends.sqlite.gaps import has_other_tables
@@ -47,7 +47,7 @@ class Finding:
 def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     """Yield all findings. Nothing is changed."""
     missing = missing_columns(connection, settings.tables)
-    if repair := repair_of_split(connection, settings.tables):
+    if repair := sql_to_move_misplaced_tables(connection, settings.tables):
         yield Finding("error" if missing else "warning", SPLIT, repair)
         if missing:
             return
@@ -81,7 +81,7 @@ def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
 
 def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
     path = Path(connection.exec_driver_sql("PRAGMA database_list").one()[2])
-    if doubt := sqlite_mounts.doubt_about(str(path)):
+    if doubt := sqlite_mounts.corruption_warning(str(path)):
         yield Finding("warning", doubt, sqlite_mounts.REMEDY)
     library = connection.dialect.loaded_dbapi
     # The queue's own writers take turns, each with its checkpoint. Whoever writes to other tables does not.

@@ -18,7 +18,7 @@ from recovery.repositories.readiness import ANY_RECIPIENT
 from recovery.storage import topics
 from recovery.storage.settings import Settings
 from recovery.storage.transactions import Transactions
-from recovery.storage.watcher import Outlook, WakeDelay, Watch, watching
+from recovery.storage.watcher import Readiness, WakeDelay, Watch, watching
 
 Wake: TypeAlias = Callable[[], object]
 Watching: TypeAlias = AbstractContextManager[None]
@@ -67,7 +67,7 @@ class Watches:
 
     def claimable(self, queues: Sequence[str]) -> list[str]:
         """Return the queues that have a claimable task now."""
-        return [name for name, outlook in self._of_queues(queues).items() if outlook.ready_seconds is not None]
+        return [name for name, readiness in self._of_queues(queues).items() if readiness.ready_seconds is not None]
 
     def _watching(self, watches: Sequence[Watch]) -> Watching:
         return watching(self._transactions.engine, watches) if self._settings.clock is None else nullcontext()
@@ -76,11 +76,11 @@ class Watches:
 def _read_readiness(
     transactions: Transactions,
     settings: Settings,
-    method: Callable[[ReadinessRepository, Collection[str]], dict[str, Outlook]],
+    method: Callable[[ReadinessRepository, Collection[str]], dict[str, Readiness]],
     keys: Collection[str],
     listening: sa.Connection | None = None,
-) -> dict[str, Outlook]:
-    def look(connection: sa.Connection) -> dict[str, Outlook]:
+) -> dict[str, Readiness]:
+    def look(connection: sa.Connection) -> dict[str, Readiness]:
         return method(ReadinessRepository(Unit(connection, settings)), keys)
 
     # The application's engine may have listeners that prepare each transaction, as with SET LOCAL.

@@ -109,7 +109,7 @@ class Client:
                 elif time.monotonic() > give_up_at:
                     raise unknown from error
             except errors.RecoveryError as error:
-                if unknown is None or errors.settles_doubt(error):
+                if unknown is None or errors.reveals_commit_outcome(error):
                     raise
                 if not error.retryable or time.monotonic() > give_up_at:
                     raise unknown from error

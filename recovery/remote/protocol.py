@@ -45,7 +45,7 @@ ARGUMENT_FILTER: Final = 7
 """The first protocol version that can filter tasks by an argument."""
 CARRIED_VALUES: Final = 7
 """The first protocol version that supports a message's carried context values and its `keep` option."""
-TOLD_LIMITS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
+REPORTED_SETTINGS: Final = ("lease_seconds", "json_bytes_max", "attempts_max", "chain_tasks_max")
 """The names of the settings that the service reports to its clients in `GET /token`."""
 
 

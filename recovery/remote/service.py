@@ -13,7 +13,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured, NotFound, RecoveryEr
 from recovery.model.messages import Actor, AuthContext, Claim
 from recovery.model.validation import TIME_MAX, checked_text
 from recovery.remote.bodies import claim_body
-from recovery.remote.protocol import CARRIED_VALUES, STRICT_FIELDS, TOLD_LIMITS
+from recovery.remote.protocol import CARRIED_VALUES, REPORTED_SETTINGS, STRICT_FIELDS
 from recovery.storage.settings import Settings
 
 WORKER_BYTES: Final = 60
@@ -52,7 +52,7 @@ class RemoteService:
         # Use generous values for the limits that the service does not report, because it enforces them itself. It never
         # reports its retention, and older releases do not report the chain limit.
         limits: dict[str, Any] = {"chain_tasks_max": 1_000_000, "retention_seconds": TIME_MAX}
-        limits |= {limit: token[limit] for limit in TOLD_LIMITS if limit in token}
+        limits |= {limit: token[limit] for limit in REPORTED_SETTINGS if limit in token}
         self.settings = Settings(principal=token["name"], allowed_sources={token["name"]}, **limits)
 
     def close(self) -> None:

@@ -49,7 +49,7 @@ class StateRow(Row):
     renamed_to: str | None
 
 
-class Declared(NamedTuple):
+class DeclarationSnapshot(NamedTuple):
     """A snapshot of all task function schedules and their saved states, taken at the time `now`."""
 
     now: float
@@ -86,12 +86,12 @@ class DeclarationRepository(Repository):
         super().__init__(unit)
         self._schedules = ScheduleRepository(unit)
 
-    def all(self) -> Declared:
+    def all(self) -> DeclarationSnapshot:
         """Return all task function schedules and their saved states."""
         table = self.tables.schedules
         rows = {row.name: row for row in self.fetch(ScheduleRow, select_schedules(table).where(is_declarable(table)))}
         states = self.fetch(StateRow, sa.select(self.tables.schedule_states)) if rows else []
-        return Declared(self._schedules.now(), rows, {state.name: state for state in states})
+        return DeclarationSnapshot(self._schedules.now(), rows, {state.name: state for state in states})
 
     def renew(self, names: Sequence[str]) -> None:
         """Record that a live worker still declares these schedules.

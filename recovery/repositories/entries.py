@@ -193,7 +193,7 @@ class JournalEntryRepository(Repository):
             insert = self.backend.insert_new(self.tables.journal, "number", "subject", "fence")
             self.backend.insert(self.connection, insert, entries)
 
-    def add_budgets(self, retries: Iterable[StoredTaskRow]) -> None:
+    def reset_chain_limits(self, retries: Iterable[StoredTaskRow]) -> None:
         """Reset the task count of each retry's chain, so that counting towards the limit restarts at the retry."""
         unused = {"attempt": 0, "owner": "", "reason": ""}
         entries = [
@@ -202,7 +202,7 @@ class JournalEntryRepository(Repository):
         ]
         self.insert(self.tables.journal, [entry | unused for entry in entries])
 
-    def is_retained(self, seconds: float) -> bool:
+    def was_upgraded_within(self, seconds: float) -> bool:
         """Return whether the database was upgraded from the first release less than `seconds` ago.
 
         The age of converted rows is measured from the upgrade, so in that case no row counts as older than `seconds`.

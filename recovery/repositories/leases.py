@@ -22,7 +22,7 @@ from recovery.model.validation import is_text_key
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.entries import JournalEntryRepository, Kind
 from recovery.repositories.rows import ClaimableRow, LeaseRow, MessageRow, NamedReplyRow, NamedTaskRow
-from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, has_bookmarked_row, place_in
+from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, has_bookmarked_row, position_in
 from recovery.repositories.unit import Unit
 from recovery.storage import backends
 from recovery.storage.backends.sql import is_any, is_same
@@ -44,7 +44,7 @@ _Named = TypeVar("_Named", bound=NamedTaskRow | NamedReplyRow)
 _Claimable = TypeVar("_Claimable", bound=ClaimableRow)
 
 
-class GivenBack(NamedTuple, Generic[_State]):
+class Requeue(NamedTuple, Generic[_State]):
     """A request to make a claimed row pending again.
 
     `values` contains additional columns to store. All items in a batch must have the same columns in `values`.
@@ -170,13 +170,13 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         self.update(self.table, rows, increment=("attempts", "fence"), **claim, **values)
         return lease_until
 
-    def give_back(
+    def requeue(
         self, rows: Sequence[_State], available_at: float, reason: str, kind: Kind = Kind.FAILED, **values: Any
     ) -> None:
         """Make claimed rows pending again, with the same time and reason for all of them."""
-        self.give_back_each([GivenBack(row, available_at, reason, kind, values) for row in rows])
+        self.requeue_each([Requeue(row, available_at, reason, kind, values) for row in rows])
 
-    def give_back_each(self, items: Sequence[GivenBack[_State]]) -> None:
+    def requeue_each(self, items: Sequence[Requeue[_State]]) -> None:
         """Make claimed rows pending again, and record each ended attempt in the journal.
 
         The journal entry is needed because the next claim overwrites the attempt's columns in the row.
@@ -299,7 +299,7 @@ def claimable_rows(
     is_overdue = has_overdue(table, open_states, OVERDUE_SINCE if has_bookmark else None)
     may_search = sa.or_(sa.bindparam("even_if_overdue", type_=sa.Boolean), sa.not_(is_overdue))
     if has_bookmark:
-        place = place_in(sa.literal_column("0"))
+        place = position_in(sa.literal_column("0"))
         rows = rows.where(sa.tuple_(table.c.available_at, table.c.number) >= sa.tuple_(*place))
         may_search &= has_bookmarked_row(rows.correlate(None))
     # If `may_search` is false, the time is NULL and no row is read. As an ordinary WHERE condition, SQLite would

@@ -26,7 +26,7 @@ from recovery.storage import topics
 from recovery.storage.backends.row_locks import try_locking, upsert
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import Tables, in_state, is_running
-from recovery.storage.watcher import Outlook
+from recovery.storage.watcher import Readiness
 
 WAIT_MS: Final = 250
 """How long a claim waits to lock a queue's limits. If it did not wait, a free slot would idle until the next poll."""
@@ -73,15 +73,15 @@ class LimitRow(Row):
         """Return whether the queue has no limit, fairness setting or active hold left."""
         return self.rate is None and self.running_max is None and not (self.fair or self.held_seconds())
 
-    def outlook(self) -> Outlook:
+    def readiness(self) -> Readiness:
         """Return whether the limits allow a task to start now, and how soon to poll the queue again."""
         pace = None if self.rate is None else Pace.of(self.rate)
         poll_intervals = [] if self.running_max is None else [FULL_POLL_SECONDS]
         if self.starts():
             poll_intervals += [] if pace is None else [max(pace.interval_seconds, RATE_POLL_SECONDS)]
-            return Outlook(0.0, min(poll_intervals, default=None))
+            return Readiness(0.0, min(poll_intervals, default=None))
         paced_seconds = 0.0 if pace is None else pace.first_start(self.next_at, self.now) - self.now
-        return Outlook(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_POLL_SECONDS))
+        return Readiness(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_POLL_SECONDS))
 
     def reason(self) -> str | None:
         """Describe the limit that keeps tasks from starting, or return None. The text is worded to follow "but"."""

@@ -29,7 +29,7 @@ from recovery.storage.sessions import finishing
 NumberedMessage = tuple[int, NewMessage]
 
 
-class Start(NamedTuple):
+class InitialState(NamedTuple):
     """The initial state of a new task.
 
     A task that ends immediately has either a `reason` or a `result`, which is canonical JSON. For a debounced task,
@@ -73,13 +73,13 @@ class OpenTask:
 class LineRepository(Repository):
     """Queues new tasks behind their keys, and applies `if_open`. The keys must already be locked."""
 
-    def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, Start]:
+    def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, InitialState]:
         """Return the initial state of each new task by number, and store any new key holders.
 
         `holders` is updated in place.
         """
         before = dict(holders)
-        starts: dict[int, Start] = {}
+        starts: dict[int, InitialState] = {}
         lines: dict[tuple[str, str], list[NumberedMessage]] = {}
         for number, message in messages:
             name = name_of(message)
@@ -94,7 +94,7 @@ class LineRepository(Repository):
 
     def _line_up(
         self, messages: Sequence[NumberedMessage], name: str, holders: Holders, now: float, *, is_new_key: bool
-    ) -> dict[int, Start]:
+    ) -> dict[int, InitialState]:
         """Apply `if_open` to one sender's messages for one key, in order, and return their initial states."""
         first = messages[0][1]
         modes = set() if is_new_key else {message.if_open for _, message in messages}
@@ -105,12 +105,12 @@ class LineRepository(Repository):
         ):
             holder = OpenTask.stored(row)
         blocked = {row.number: OpenTask.stored(row) for row in self._lock_blocked(modes, parameters)}
-        starts: dict[int, Start] = {}
+        starts: dict[int, InitialState] = {}
         cancelled: list[tuple[OpenTask, str]] = []
         debounced: set[int] = set()
         for number, message in messages:
             if (reason := _skip_reason(message, holder, blocked, finishing.get(self.connection))) is not None:
-                starts[number] = Start(states.CANCELLED, reason)
+                starts[number] = InitialState(states.CANCELLED, reason)
                 continue
             replaced = [blocked.pop(task.number) for task in _replaced_by(message, blocked)]
             if message.if_open == DEBOUNCE and holder is not None and self._try_to_replace(holder, message, now):
@@ -122,16 +122,16 @@ class LineRepository(Repository):
             task = OpenTask(number, message.task_id, message.is_retry, burst_at)
             if holders[name] == number:
                 holder = task
-                starts[number] = Start(burst_at=burst_at)
+                starts[number] = InitialState(burst_at=burst_at)
             else:
                 blocked[number] = task
-                starts[number] = Start(states.BLOCKED, burst_at=burst_at)
+                starts[number] = InitialState(states.BLOCKED, burst_at=burst_at)
         self._cancel([(task.row, reason) for task, reason in cancelled if task.row is not None], now)
         with_keep = {task.number for task, _ in cancelled if task.row is not None and task.row.keep is not None}
         EarlyDeletionRepository(self.unit).mark_replaced(sorted(debounced & with_keep))
         for task, reason in cancelled:
             if task.row is None:
-                starts[task.number] = Start(states.CANCELLED, reason, is_replaced=task.number in debounced)
+                starts[task.number] = InitialState(states.CANCELLED, reason, is_replaced=task.number in debounced)
         return starts
 
     def _lock_blocked(self, modes: set[str | None], parameters: dict[str, Any]) -> list[OpenRow]:

@@ -12,11 +12,11 @@ from recovery.model import states
 from recovery.model.options import PRIORITY_MAX
 from recovery.repositories.base import Repository, among_parameter, first_by, is_among
 from recovery.repositories.limits import LimitRepository, has_limits
-from recovery.repositories.replies import line_of
+from recovery.repositories.replies import pending_index_terms
 from recovery.repositories.tasks.lookups import LookupRepository
 from recovery.storage.clock import NOW_ONCE
 from recovery.storage.schema import Tables, in_state
-from recovery.storage.watcher import Outlook
+from recovery.storage.watcher import Readiness
 
 ANY_RECIPIENT: Final = ""
 NAME: Final[sa.BindParameter[str]] = sa.bindparam("name", type_=sa.Text)
@@ -25,46 +25,46 @@ NAME: Final[sa.BindParameter[str]] = sa.bindparam("name", type_=sa.Text)
 class ReadinessRepository(Repository):
     """Polls for ready tasks and replies. All queries use an index, so they stay fast with a large backlog."""
 
-    def of_queues(self, queues: Collection[str]) -> dict[str, Outlook]:
+    def of_queues(self, queues: Collection[str]) -> dict[str, Readiness]:
         """Report for each queue whether it has a claimable task that the queue's limits allow to start."""
         return {name: self._of_queue(name) for name in queues}
 
-    def _of_queue(self, name: str) -> Outlook:
+    def _of_queue(self, name: str) -> Readiness:
         row = self.execute(_pending_tasks(self.tables), name=name).one()
-        outlook = _outlook(row)
-        if not row.is_limited or outlook.ready_seconds is None:
-            return outlook
+        readiness = _readiness(row)
+        if not row.is_limited or readiness.ready_seconds is None:
+            return readiness
         limit = LimitRepository(self.unit).of_queues([name]).get(name)
-        ready_seconds, next_seconds = outlook if limit is None else limit.outlook()
-        return Outlook(ready_seconds, outlook.next_seconds if next_seconds is None else next_seconds)
+        ready_seconds, next_seconds = readiness if limit is None else limit.readiness()
+        return Readiness(ready_seconds, readiness.next_seconds if next_seconds is None else next_seconds)
 
-    def of_recipients(self, recipients: Collection[str]) -> dict[str, Outlook]:
+    def of_recipients(self, recipients: Collection[str]) -> dict[str, Readiness]:
         """Report for each recipient whether it has a claimable reply."""
         return {
-            name: _outlook(
+            name: _readiness(
                 self.execute(_pending_replies(self.tables, for_recipient=name != ANY_RECIPIENT), recipient=name).one()
             )
             for name in recipients
         }
 
-    def of_tasks(self, task_ids: Collection[str]) -> dict[str, Outlook]:
+    def of_tasks(self, task_ids: Collection[str]) -> dict[str, Readiness]:
         """Report for each task whether it has ended and has no open retry."""
         statement = _ended_tasks(self.tables, is_one=len(task_ids) == 1)
         rows = self.execute(statement, **among_parameter("task_ids", list(task_ids))).all()
         tasks = LookupRepository(self.unit)
         ended = [row.task_id for row in rows if row.state == states.DONE or tasks.ended(row.task_id)]
-        return dict.fromkeys(task_ids, Outlook(None)) | dict.fromkeys(ended, Outlook(0.0))
+        return dict.fromkeys(task_ids, Readiness(None)) | dict.fromkeys(ended, Readiness(0.0))
 
 
-def _outlook(row: Any) -> Outlook:
-    """Convert the result row of a polling query into an `Outlook`.
+def _readiness(row: Any) -> Readiness:
+    """Convert the result row of a polling query into a `Readiness`.
 
     The query reads the current time last. An item that becomes claimable while the query runs is therefore reported as
     either ready or upcoming, and is never missed.
     """
     next_at, first_at, now = row[:3]
     is_ready = first_at is not None and first_at <= now
-    return Outlook(now - first_at if is_ready else None, None if next_at is None else next_at - now)
+    return Readiness(now - first_at if is_ready else None, None if next_at is None else next_at - now)
 
 
 def _next_and_first(
@@ -95,7 +95,7 @@ def _pending_tasks(tables: Tables) -> sa.Executable:
 
 @cache
 def _pending_replies(tables: Tables, *, for_recipient: bool) -> sa.Executable:
-    wanted, order = line_of(tables.outbox, for_recipient=for_recipient)
+    wanted, order = pending_index_terms(tables.outbox, for_recipient=for_recipient)
     return sa.select(*_next_and_first(tables.outbox, order, *wanted), NOW_ONCE)
 
 

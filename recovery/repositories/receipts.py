@@ -68,8 +68,7 @@ class EffectRepository(Repository):
             return Receipt(STORED, reply_id, duplicate=True)
         if apply is not None:
             _refuse_awaitable(apply(self.connection, reply_id, payload))
-            # The receipt is gone if `apply` rolled the transaction back.
-            self._check_same(reply_id, row["content_hash"])
+            self._check_same(reply_id, row["content_hash"])  # The receipt is gone if `apply` has rolled back.
         return Receipt(STORED, reply_id, duplicate=False)
 
     def _check_same(self, reply_id: str, content_hash: str) -> None:

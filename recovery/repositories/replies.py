@@ -26,7 +26,7 @@ from recovery.repositories.entries import REPLAY, REPLY, JournalEntryRepository,
 from recovery.repositories.leases import Leases, claimable_rows
 from recovery.repositories.rows import MessageRow, NamedReplyRow, ReplyRow
 from recovery.repositories.tasks import bookmarks
-from recovery.repositories.tasks.bookmarks import PlacedRow, table_id
+from recovery.repositories.tasks.bookmarks import PositionedRow, table_id
 from recovery.repositories.unit import Unit
 from recovery.storage import topics
 from recovery.storage.backends.sql import is_same
@@ -52,7 +52,7 @@ class ReplyContentRow(MessageRow):
     recipient: str
 
 
-class ClaimableReplyRow(PlacedRow, ReplyContentRow):
+class ClaimableReplyRow(PositionedRow, ReplyContentRow):
     """A reply that was locked in order to be claimed. For bookmarks, all replies share one queue and priority."""
 
 
@@ -154,7 +154,7 @@ class DeliveryRepository(Repository):
         attempts_max = self.settings.delivery_attempts
         if row.now - failing_since >= GIVE_UP_SECONDS if attempts_max is None else row.attempts >= attempts_max:
             return self._end(states.DEAD, row, error)
-        self.leases.give_back([row], available_at, error, kind, failing_since=failing_since)
+        self.leases.requeue([row], available_at, error, kind, failing_since=failing_since)
         return states.PENDING
 
     def _end(self, state: str, row: ReplyRow, error: str | None) -> str:
@@ -301,7 +301,7 @@ class ReplyRepository(Repository):
         journal = JournalEntryRepository(self.unit)
         stored = self.stored(row.number)
         is_old = stored is None or stored.created_at + self.settings.retention_seconds <= row.now
-        if is_old and not journal.is_retained(self.settings.retention_seconds):
+        if is_old and not journal.was_upgraded_within(self.settings.retention_seconds):
             raise WrongState(
                 f"The reply to {message} is too old: its receiver may have deleted the receipt, and would store "
                 "the reply a second time."
@@ -363,7 +363,9 @@ def _recipient_parameters(names: Sequence[str] | None) -> list[dict[str, str]]:
     return [{}] if names is None else [{"recipient": name} for name in names]
 
 
-def line_of(outbox: sa.Table, *, for_recipient: bool) -> tuple[list[sa.ColumnElement[bool]], list[sa.Column[Any]]]:
+def pending_index_terms(
+    outbox: sa.Table, *, for_recipient: bool
+) -> tuple[list[sa.ColumnElement[bool]], list[sa.Column[Any]]]:
     """Return the WHERE conditions and ORDER BY columns for reading pending replies through an index.
 
     With `for_recipient`, the conditions select only the replies to `:recipient`.
@@ -380,7 +382,7 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
     tasks = tables.tasks
     inbox = tables.inbox
     outbox = tables.outbox
-    wanted, order = line_of(outbox, for_recipient=for_recipient)
+    wanted, order = pending_index_terms(outbox, for_recipient=for_recipient)
     place = (sa.literal_column("0", sa.Integer).label("priority"), table_id(dialect))
     rows = claimable_rows(outbox, ReplyLeases.open_states, order, *wanted, has_bookmark=has_bookmark, columns=place)
     joined = sa.join(rows, inbox, is_same(inbox.c.number, rows.c.number))
@@ -408,7 +410,7 @@ def _any_open(outbox: sa.Table, *, for_recipient: bool) -> sa.Select[Any]:
 
     The indexes are read backwards, because dead rows accumulate at their start.
     """
-    wanted, order = line_of(outbox, for_recipient=for_recipient)
+    wanted, order = pending_index_terms(outbox, for_recipient=for_recipient)
     rows = sa.select(outbox.c.number).where(*wanted)
     pending = first_by(rows.where(in_state(outbox, states.PENDING)), *(column.desc() for column in order))
     sending = first_by(rows.where(in_state(outbox, states.SENDING)), outbox.c.lease_until.desc())

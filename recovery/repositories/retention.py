@@ -64,7 +64,7 @@ class RetentionRepository(Repository):
         A root task is deleted together with its descendants and retries. If the chain does not fit into one batch, the
         root is deleted last.
         """
-        if JournalEntryRepository(self.unit).is_retained(self.settings.retention_seconds):
+        if JournalEntryRepository(self.unit).was_upgraded_within(self.settings.retention_seconds):
             return PurgeResult(None)
         page = self.fetch(ReceivedRow, _tasks_after(self.tables), after=number, limit=DELETED_MAX)
         now = page[0].now if page else 0.0
@@ -164,7 +164,7 @@ class RetentionRepository(Repository):
 
         Return the last deleted id, or None if there was nothing to delete.
         """
-        if JournalEntryRepository(self.unit).is_retained(2 * self.settings.retention_seconds):
+        if JournalEntryRepository(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
             return None
         receipts = self.tables.receipts
         is_old = receipts.c.received_at <= NOW_ONCE - 2 * self.settings.retention_seconds

@@ -103,7 +103,7 @@ class ScheduleRepository(Repository):
         rows = self.fetch(ScheduleRow, select_schedules(table).order_by(table.c.name))
         return [_schedule(row, self._question(row)) for row in rows]
 
-    def held_up(self, skips_min: int) -> list[Schedule]:
+    def blocked_by_overlap(self, skips_min: int) -> list[Schedule]:
         """Return the schedules that have skipped at least `skips_min` runs because their last task is still open.
 
         The skipped runs must span at least `SKIPPING_SECONDS_MIN`.
@@ -112,14 +112,14 @@ class ScheduleRepository(Repository):
         candidates = (
             select_schedules(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
         )
-        held_up = []
+        blocked_by_overlap = []
         for row in self.fetch(ScheduleRow, candidates):
             since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]
             is_many = sum(skip.count for skip in since) >= skips_min
             has_lasted = is_many and since[-1].last_at - since[0].first_at >= SKIPPING_SECONDS_MIN
             if not row.overlap and has_lasted and self._is_open(row.last_task_id):
-                held_up.append(_schedule(row, self._question(row)))
-        return held_up
+                blocked_by_overlap.append(_schedule(row, self._question(row)))
+        return blocked_by_overlap
 
     def ahead(self, now: float) -> list[ScheduleRow]:
         """Return the schedules that would miss runs because the clock was set back after their next run was planned."""

@@ -21,9 +21,9 @@ from recovery.model.validation import is_text_key
 from recovery.model.workflows.steps import CALL_PREFIX
 from recovery.repositories.base import Repository, check_count
 from recovery.repositories.rows import NumberedRow
-from recovery.repositories.tasks.claimable import ONE, Form, Search, SearchResult, SearchRow, claimable_tasks
+from recovery.repositories.tasks.claimable import ONE, QueryVariant, Search, SearchResult, SearchRow, claimable_tasks
 from recovery.storage import topics
-from recovery.storage.backends.compiled import built_once
+from recovery.storage.backends.compiled import mark_reusable
 from recovery.storage.backends.postgresql.sessions import PLANNER_SETTINGS, swap_settings
 from recovery.storage.backends.sql import is_any
 from recovery.storage.clock import NOW
@@ -34,7 +34,7 @@ FENCE_MAX: Final = 2**63 - 1
 ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
 
 
-class End(NamedTuple):
+class Completion(NamedTuple):
     """A task to finish on the short path: its claim, and its result as canonical JSON.
 
     The claim must satisfy `may_end`. `number` is the task's row number, if known.
@@ -73,7 +73,7 @@ def may_end(claim: Claim) -> bool:
     return is_fence and is_text_key(claim.task_id) and is_text_key(claim.owner)
 
 
-def are_different(claims: Iterable[Claim]) -> bool:
+def have_distinct_tasks(claims: Iterable[Claim]) -> bool:
     """Return whether all claims are for different tasks. Updates to the same task must be applied in order."""
     task_ids = [str(claim.task_id) for claim in claims]
     return len(set(task_ids)) == len(task_ids)
@@ -114,7 +114,7 @@ class ShortPaths(Repository):
             self.unit.announce(topics.of_queue(message.queue))
         return row
 
-    def finish_for_caller(self, end: End) -> bool:
+    def finish_for_caller(self, end: Completion) -> bool:
         """Try to finish a task on the short path inside a caller's transaction. The claim must satisfy `may_end`.
 
         Return False, without changing anything, if the task needs the general code path.
@@ -122,7 +122,7 @@ class ShortPaths(Repository):
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
 
-    def finish(self, ends: Sequence[End], former_settings: Mapping[str, str] | None = None) -> Collection[str]:
+    def finish(self, ends: Sequence[Completion], former_settings: Mapping[str, str] | None = None) -> Collection[str]:
         """Mark the tasks that qualify for the short path as done, and return their ids.
 
         Each item of `ends` must be for a different task. Locked tasks are skipped. The statement also restores the
@@ -140,7 +140,7 @@ class ShortPaths(Repository):
         self.unit.announce(topics.OUTBOX)
         return {ends[place - 1].claim.task_id for place in places}
 
-    def claim(self, owner: str, search: Search, ends: Sequence[End] = ()) -> SearchResult | None:
+    def claim(self, owner: str, search: Search, ends: Sequence[Completion] = ()) -> SearchResult | None:
         """Run the first query of a search, and claim the matching tasks in the same statement if possible.
 
         The tasks are not claimed if one of them has a budget, or if the search needs another query. The statement also
@@ -157,7 +157,7 @@ class ShortPaths(Repository):
         return result
 
 
-def _serialize_ends(ends: Sequence[End]) -> str:
+def _serialize_ends(ends: Sequence[Completion]) -> str:
     """Serialize `ends` as tab-separated lines for the parameter `:ends`.
 
     Using JSON instead would take a tenth of the time of a worker with 500 slots.
@@ -222,7 +222,7 @@ def _send(
         has_own_id = sa.bindparam("has_own_id", type_=sa.Boolean)
         row = sa.select(task.c.number, task.c.available_at + task.c.keep, has_own_id, sa.false())
         answer = answer.add_cte(sa.insert(tables.deletions).from_select(list(tables.deletions.c), row).cte("deletion"))
-    return built_once(answer)
+    return mark_reusable(answer)
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
@@ -286,11 +286,11 @@ def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) ->
     # Return a string. For an array, asyncpg would look up the type and leave `jit` off in the caller's session.
     places = sa.func.string_agg(sa.cast(ends.c.place, sa.Text), _text(" "))
     settings = [sa.func.set_config(_text(name), sa.bindparam(name, type_=sa.Text), sa.true()) for name in setting_names]
-    return built_once(sa.select(places.label("places"), _end(tables, ends, now).label("written"), *settings))
+    return mark_reusable(sa.select(places.label("places"), _end(tables, ends, now).label("written"), *settings))
 
 
 @cache
-def claim_statement(tables: Tables, form: Form, *, has_ends: bool) -> sa.Executable:
+def claim_statement(tables: Tables, form: QueryVariant, *, has_ends: bool) -> sa.Executable:
     """Build the statement that searches for claimable tasks and claims them.
 
     With `has_ends`, it also finishes the `:count` tasks in `:ends`, and does nothing at all unless it can finish every
@@ -317,4 +317,4 @@ def claim_statement(tables: Tables, form: Form, *, has_ends: bool) -> sa.Executa
     update = update.values(claimed_at=_value(claim.c.now), lease_until=lease_until)
     update = update.values(attempts=tasks.c.attempts + ONE, fence=tasks.c.fence + ONE)
     written = _count(update.returning(ONE).cte("claimed")) + ended_count
-    return built_once(sa.select(matches, lease_until.label("lease_until"), written.label("written")))
+    return mark_reusable(sa.select(matches, lease_until.label("lease_until"), written.label("written")))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
 from typing import Final, Generic, TypeVar
 
-from recovery.errors import CommitUnknown, RecoveryError, settles_doubt
+from recovery.errors import CommitUnknown, RecoveryError, reveals_commit_outcome
 from recovery.storage.forks import notice_fork, reset_after_fork
 
 T = TypeVar("T")
@@ -97,7 +97,7 @@ class GroupCommit(Generic[T, R]):
         try:
             return self._run_one(call.item)
         except RecoveryError as error:
-            if call.may_be_stored and not settles_doubt(error):
+            if call.may_be_stored and not reveals_commit_outcome(error):
                 raise CommitUnknown from error
             raise
 

@@ -5,7 +5,7 @@ from functools import cache
 from typing import Final
 
 
-def lasting_logger(name: str) -> logging.Logger:
+def always_enabled_logger(name: str) -> logging.Logger:
     """Return a logger that cannot be disabled.
 
     By default, `logging.config.dictConfig` and `fileConfig` disable every logger that already exists.
@@ -16,7 +16,7 @@ def lasting_logger(name: str) -> logging.Logger:
     return named_logger
 
 
-logger: Final = lasting_logger("recovery")
+logger: Final = always_enabled_logger("recovery")
 
 
 @cache

@@ -24,7 +24,7 @@ from recovery.storage.backends.postgresql.migrations import (
     WAIT_SECONDS,
     WOULD_DEADLOCK,
     exclusively,
-    repair_of_split,
+    sql_to_move_misplaced_tables,
 )
 from recovery.storage.database import check_schema, missing_columns, stored_revision
 from recovery.storage.execution_options import plain_options
@@ -208,7 +208,7 @@ def _explaining_misplaced_tables(connection: sa.Connection, tables: Tables) -> I
 
     The misplaced tables are looked up before the block runs, because a failed transaction cannot run queries.
     """
-    repair = repair_of_split(connection, tables)
+    repair = sql_to_move_misplaced_tables(connection, tables)
     try:
         yield
     except (SchemaMismatch, sa.exc.DBAPIError) as error:

@@ -48,7 +48,7 @@ DELAY_SECONDS_MAX: Final = 1.0
 logger = logging.getLogger("recovery")
 
 
-class Outlook(NamedTuple):
+class Readiness(NamedTuple):
     """The result of polling for one key, such as a queue name.
 
     `ready_seconds` is the time for which an item has been ready, or None if nothing is ready. `next_seconds` is the
@@ -59,8 +59,8 @@ class Outlook(NamedTuple):
     next_seconds: float | None = None
 
 
-Look = Callable[[Collection[str], sa.Connection | None], Mapping[str, Outlook]]
-"""A function that polls the database and returns an `Outlook` for each key.
+PollFunction = Callable[[Collection[str], sa.Connection | None], Mapping[str, Readiness]]
+"""A function that polls the database and returns a `Readiness` for each key.
 
 It uses the listening connection if one is passed, and otherwise opens its own transaction.
 """
@@ -111,7 +111,7 @@ class Watch:
 
     engine: sa.Engine
     topic: str
-    look: Look
+    look: PollFunction
     key: str
     wake: Callable[[], object]
     is_eager: bool = False
@@ -258,7 +258,7 @@ class _Watcher:
         If any topic was polled, the returned time is already in the past.
         """
         now = time.monotonic()
-        watches: dict[Look, list[Watch]] = defaultdict(list)
+        watches: dict[PollFunction, list[Watch]] = defaultdict(list)
         with _lock:
             again_at = self._next_poll_at()
             for topic in self.topics.values():
@@ -270,23 +270,23 @@ class _Watcher:
             self._poll(look, group)
         return again_at
 
-    def _poll(self, look: Look, watches: Sequence[Watch]) -> None:
+    def _poll(self, look: PollFunction, watches: Sequence[Watch]) -> None:
         keys = {watch.key for watch in watches}
         began = time.thread_time()
         # Another engine with the same URL may have another search path or role.
         listener = self._listener if watches[0].engine is self._engine else None
         try:
             with nullcontext() if listener is None else listener.lent() as connection:
-                outlooks = look(keys, connection)
+                readiness_by_key = look(keys, connection)
         except Exception as error:  # noqa: BLE001 - the waiters' own polls report an outage
             logger.debug("Polling for tasks has failed: %s", type(error).__name__)
-            outlooks = dict.fromkeys(keys, Outlook(None, RETRY_SECONDS))
+            readiness_by_key = dict.fromkeys(keys, Readiness(None, RETRY_SECONDS))
         now = time.monotonic()
         cpu_seconds = time.thread_time() - began
         with _lock:
             for watch in watches:
                 if topic := self.topics.get(watch.topic):
-                    ready_seconds, next_seconds = outlooks[watch.key]
+                    ready_seconds, next_seconds = readiness_by_key[watch.key]
                     if next_seconds is not None:
                         topic.poll_at = min(topic.poll_at, now + next_seconds)
                     # Poll less often if polling is expensive, or if the workers have a backlog anyway.
@@ -295,7 +295,7 @@ class _Watcher:
                     topic.rest_until = now + min(rest_seconds, REST_SECONDS_MAX)
         for delay in {watch.delay for watch in watches if watch.delay is not None}:
             delay.count_look()
-        _wake([watch for watch in watches if outlooks[watch.key].ready_seconds is not None])
+        _wake([watch for watch in watches if readiness_by_key[watch.key].ready_seconds is not None])
 
     def _sleep(self, until: float, *, listens: bool = True) -> None:
         sockets = select.poll()

@@ -257,7 +257,7 @@ class _RequestState(_DrainingState):
         rows = database_runtime(self.queue).read(
             lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
         )
-        return {name: row.outlook()[1] or 0.0 for name, row in rows.items() if row.free_slots() and not row.starts()}
+        return {name: row.readiness()[1] or 0.0 for name, row in rows.items() if row.free_slots() and not row.starts()}
 
 
 class _DrainingWorker(Worker):

@@ -14,7 +14,13 @@ from recovery.model.suggestions import suggested
 from recovery.operations.firing import ROW_LOCK_SECONDS
 from recovery.queue import Queue
 from recovery.queue.runtime import DatabaseRuntime
-from recovery.repositories.declarations import RENEW_SECONDS, Declaration, DeclarationRepository, Declared, is_live
+from recovery.repositories.declarations import (
+    RENEW_SECONDS,
+    Declaration,
+    DeclarationRepository,
+    DeclarationSnapshot,
+    is_live,
+)
 from recovery.repositories.public import Units
 from recovery.storage.log import warn_once
 from recovery.worker.loop import NO_ANSWER, logger
@@ -101,7 +107,7 @@ class DeclaredSchedules:
         self._checked_at = stored.now
         self._warn_of_orphans(stored)
 
-    def _changes(self, stored: Declared) -> dict[str, Callable[[DeclarationRepository], object]]:
+    def _changes(self, stored: DeclarationSnapshot) -> dict[str, Callable[[DeclarationRepository], object]]:
         """Return the updates that the stored schedules need, by schedule name. Each runs in its own transaction.
 
         Usually there is at most one update, which renews the `declared_at` time of all unchanged schedules.
@@ -129,7 +135,7 @@ class DeclaredSchedules:
                 changes[name] = partial(DeclarationRepository.retire_unless_live, name=name)
         return changes
 
-    def _warn_of_orphans(self, stored: Declared) -> None:
+    def _warn_of_orphans(self, stored: DeclarationSnapshot) -> None:
         """Log a warning for each schedule whose function appears to have been removed or moved to another queue.
 
         Only schedules that no running worker declares are reported, and each is reported once.

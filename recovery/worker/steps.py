@@ -21,7 +21,7 @@ from recovery.errors import InvalidEnvelope, chain_of
 from recovery.model.messages import Duration, Message, Payload
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import BATCH_MAX
-from recovery.model.workflows.arguments import Subject, function_name, hash_arguments
+from recovery.model.workflows.arguments import CallTarget, function_name, hash_arguments
 from recovery.model.workflows.steps import StepItem
 from recovery.model.workflows.stored_steps import WantedStep
 from recovery.worker import wanted_steps
@@ -112,7 +112,7 @@ class _BaseSteps:
         name = function_name(function)
         arguments = hash_arguments(function)
         wanted = wanted_steps.once(self._name, name, arguments, self._run.replay.settings, is_strict=is_strict)
-        wanted.subject = Subject.of(function)
+        wanted.subject = CallTarget.of(function)
         return wanted
 
 

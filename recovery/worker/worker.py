@@ -22,7 +22,7 @@ from recovery.compat.worker import FormerWorkerMethods
 from recovery.errors import Misconfigured, RecoveryError
 from recovery.model.messages import DEFAULT_QUEUES, Claim, Duration, as_seconds
 from recovery.model.validation import checked_int, checked_names
-from recovery.model.workflows.approvals import check_guard
+from recovery.model.workflows.approvals import check_approval_options
 from recovery.queue import Queue
 from recovery.queue.async_queue import AsyncQueue, sync_queue
 from recovery.storage.forks import is_patched
@@ -108,7 +108,7 @@ class Worker(FormerWorkerMethods):
     ) -> None:
         checked_int(slots, "slots", 1, SLOTS_MAX, Misconfigured)
         self.app = handler if isinstance(handler, App) else App()
-        check_guard(approval, approval_valid_seconds)
+        check_approval_options(approval, approval_valid_seconds)
         routes = [guarded(route, approval, approval_valid_seconds) for route in _routes(handler, queues)]
         routes = [with_sessions(route, self.app.session) for route in routes]
         self.slots = [Slots(route, slots, timeout_seconds, pause_after) for route in routes]
@@ -127,7 +127,7 @@ class Worker(FormerWorkerMethods):
         check_sessions(queue, callees)
         check_deadlines(queue, routes)
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
-        self._take_overrides()
+        self._install_overrides()
         self.queues = self.execution_state.queues
         self._heartbeat = Heartbeat(self.execution_state, self.chores)
         self._report = report

@@ -10,7 +10,7 @@ import pytest
 
 from recovery import Queue
 from recovery.cli.commands.work import WorkOptions
-from recovery.cli.up.file import enter_team
+from recovery.cli.up.file import load_team_and_chdir
 from tests.plugins.agents import CLAUDE, TOOLS
 from tests.plugins.commands import forked_command, on_sqlite, wait_for
 from tests.plugins.service import ApiInThread
@@ -37,7 +37,7 @@ def test_11_34_the_keys_of_a_team(command, monkeypatch):
 
     def team(keys):
         Path("team.toml").write_text(f'[publisher]\nprogram = ["cat"]\n{keys}')
-        return enter_team("team.toml", {})
+        return load_team_and_chdir("team.toml", {})
 
     (member,) = team('as = "publisher"\napproval = "boss"\napproval-valid = "1h"').of(WorkOptions)
     assert (member.options.approval, member.options.approval_valid) == ("boss", 3_600)

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from recovery import Misconfigured, Queue, migrate
+from recovery import Misconfigured, Queue
 from recovery.agents.coding.agent import AgentHandler
 from recovery.worker import Worker
 from tests.plugins.agents import git
-from tests.plugins.commands import wait_for
+from tests.plugins.commands import on_sqlite, wait_for
 
 CLAUDE = """#!/bin/sh
 cat > "$HOME/prompt"; echo "$5" >> "$HOME/flags"; pwd > "$HOME/place"
@@ -68,16 +68,14 @@ class Shop:
 
 
 @pytest.fixture
-def shop(tmp_path, monkeypatch):
+def shop(tmp_path, monkeypatch, database_url):
     (tmp_path / "claude").write_text(CLAUDE)
     (tmp_path / "claude").chmod(0o700)
     (tmp_path / ".gitconfig").write_text(GIT_CONFIG)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    url = f"sqlite:///{tmp_path}/queue.db"
-    migrate(url)
-    with Queue.open(url, principal="me") as queue:
+    with Queue.open(database_url, principal="me") as queue:
         yield Shop(tmp_path, queue)
 
 
@@ -91,12 +89,14 @@ def test_15_18_a_check_does_not_see_an_ignored_source_file(shop, package):
     assert f'"not_in_the_checked_commit": ["{package}/lib"]' in shop.read("prompt")
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_copied_dependencies_are_not_newer_than_the_sources(shop):
     script = "mkdir node_modules; touch -t 202001010000 node_modules"
     assert shop.task(script, check="test README -nt node_modules").state == "done"
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_a_shallow_repository_can_be_checked(shop):
     git(shop.folder, "commit", "-q", "--allow-empty", "-m", "Second")
@@ -105,6 +105,7 @@ def test_15_18_a_shallow_repository_can_be_checked(shop):
     assert shop.task("touch cart", check="git log && git diff --check origin/HEAD...HEAD").state == "done"
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_a_check_has_the_branches_and_remotes_of_the_repository(shop):
     git(shop.folder, "remote", "add", "origin", str(shop.home / "library"))
@@ -136,6 +137,7 @@ def test_15_18_a_check_gets_dependencies_and_submodules_and_changes_nothing(shop
     assert not list(shop.home.glob("data/recovery/worktrees/checkout-*"))
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, caplog):
     script = f"""mkdir -p src/cart/lib; touch src/cart/__init__.py src/cart/lib/money.py
@@ -149,6 +151,7 @@ def test_15_18_the_agents_virtual_environment_imports_from_the_checkout(shop, ca
     assert "Warning" not in caplog.text
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize("module", ["cart/__init__.py", "cart.py"])
 @pytest.mark.parametrize(
@@ -164,6 +167,7 @@ def test_15_22_importing_the_project_from_elsewhere_gets_a_warning(shop, monkeyp
     assert (f"imported cart from {shop.folder}" in shop.queue.logs(task.task_id).output) == warns
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("check", "passes"),
@@ -204,6 +208,7 @@ def test_15_18_a_wrong_check_copy_is_refused(shop, options):
         shop.work(**options)
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize(("program", "attempts"), [(".venv/bin/tests", 0), ("./tests", 1)])
 def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_it(shop, program, attempts):
@@ -214,6 +219,7 @@ def test_15_19_a_missing_program_costs_an_attempt_only_if_the_task_has_deleted_i
     assert shop.task("rm -f tests", check=program).attempts == attempts
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_19_one_task_that_lacks_the_program_does_not_pause_the_queue_for_ever(shop):
     handler = AgentHandler(shop.queue, "claude", repository=str(shop.folder), check=".venv/tests")
@@ -228,6 +234,7 @@ def test_15_19_one_task_that_lacks_the_program_does_not_pause_the_queue_for_ever
     assert "the check has failed (exit code 127)" in shop.queue.task(task_id).last_error
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize(("check", "name"), [("kill -9 $$", "SIGKILL"), ("sh -c 'kill $$'; exit $?", "SIGTERM")])
 def test_15_20_the_agent_and_the_operator_learn_that_a_check_was_killed(shop, check, name):
@@ -237,7 +244,6 @@ def test_15_20_the_agent_and_the_operator_learn_that_a_check_was_killed(shop, ch
     assert f"it was killed by {name}" in shop.read("prompt")
 
 
-@pytest.mark.slow
 def test_15_21_a_fix_made_by_hand_is_kept(shop):
     task = shop.task("touch draft", check="kill -9 $$")
     worktree = Path(shop.read("place"))
@@ -248,6 +254,7 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
     assert shop.queue.task(task.task_id).result["changed_files"] == ["draft", "mended", "notes"]
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "uncommitted"),
@@ -274,6 +281,7 @@ def test_15_21_a_worktree_is_kept_only_for_work_that_no_commit_holds(shop, scrip
     assert Path(shop.read("place")).exists() == (uncommitted is not None)
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(shop):
     first = shop.task("touch cart local.env")
@@ -297,6 +305,7 @@ def test_15_21_a_follow_up_uses_the_kept_worktree_which_goes_after_seven_days(sh
     assert git(shop.folder, "rev-parse", second["branch"]).strip() == second["commit"]
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop):
     first = shop.task("touch cart local.env")
@@ -307,6 +316,7 @@ def test_15_21_a_commit_in_a_kept_worktree_joins_the_branch_of_a_follow_up(shop)
     assert shop.queue.task(second_id).result["branch"] == first.result["branch"]
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_relative_links_work_in_the_checkout_and_build_records_are_left_out(shop):
     script = "mkdir -p node_modules/.cache; ln -s ../../../../../../library node_modules/library"
@@ -314,6 +324,7 @@ def test_15_18_relative_links_work_in_the_checkout_and_build_records_are_left_ou
     assert shop.task(script, check=check).state == "done"
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_20_the_agent_gets_a_turn_if_its_dependencies_were_lost(shop):
     task = shop.task("mkdir -p node_modules; touch node_modules/a cart", check="./missing")
@@ -332,6 +343,7 @@ def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):
     assert result["commit"] in shop.read("prompt")
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_23_a_result_names_the_commit_that_was_checked(shop):
     result = shop.task("touch cart", check='touch "$(cat ~/place)/late"').result
@@ -339,7 +351,6 @@ def test_15_23_a_result_names_the_commit_that_was_checked(shop):
     assert result["uncommitted"] == ["late"]
 
 
-@pytest.mark.slow
 def test_15_24_no_task_gets_between_an_answer_and_its_check(shop):
     (shop.home / "turn").write_text("echo turn >> ~/order")
     options = {"folder": str(shop.folder), "check": "sleep 0.2; echo check >> ~/order"}  # Time to get in between.
@@ -352,6 +363,7 @@ def test_15_24_no_task_gets_between_an_answer_and_its_check(shop):
     assert shop.read("order").split() == ["turn", "check"] * 4
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_24_a_repeated_check_does_not_judge_the_work_of_another_task(shop):
     folder = str(shop.folder)
@@ -372,6 +384,7 @@ def test_15_16_other_arguments_begin_a_new_session(shop):
     assert "new session" in shop.queue.logs(task_id).output
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_known", "flag"), [(True, "--session-id"), (False, "--resume")])
 def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(shop, is_known, flag):
@@ -383,6 +396,7 @@ def test_15_16_the_next_attempt_resumes_if_the_earlier_arguments_are_unknown(sho
     assert shop.read("flags").split()[-1] == flag
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_16_a_new_session_is_told_that_the_task_was_begun(shop):
     shop.task("exit 1", arguments=["--model", "large"], folder=str(shop.folder))
@@ -455,6 +469,7 @@ def follow_up(shop, task, script="touch footer", **options):
     return shop.queue.task(task_id)
 
 
+@on_sqlite
 @pytest.mark.slow
 @pytest.mark.parametrize("kept_file", ["", "local.env"])
 def test_15_21_a_follow_up_has_the_work_that_the_agent_did_on_another_branch(shop, kept_file):
@@ -462,6 +477,7 @@ def test_15_21_a_follow_up_has_the_work_that_the_agent_did_on_another_branch(sho
     assert follow_up(shop, first, check="test -e cart").state == "done"
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_21_a_kept_worktree_follows_what_the_user_has_committed_on_the_branch(shop):
     """The user moves a submodule, and commits the file for which the worktree was kept."""
@@ -478,18 +494,21 @@ def test_15_21_a_kept_worktree_follows_what_the_user_has_committed_on_the_branch
     assert second.result["changed_files"] == ["footer"]
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_21_a_large_ignored_folder_is_named_once(shop):
     result = shop.task("mkdir lib; for n in $(seq 200); do touch lib/$n; done; touch z.env").result
     assert result["uncommitted"] == ["lib", "z.env"]
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_18_a_folder_that_ignores_itself_keeps_its_time(shop):
     script = "mkdir venv; echo '*' > venv/.gitignore; touch -t 202001010000 venv"
     assert shop.task(script, check="test -d venv && test README -nt venv").state == "done"
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_19_the_agent_is_told_of_an_edit_that_no_commit_of_its_submodule_has(shop):
     shop.task(f"{WITH_SUBMODULE}; echo second > library/README", check="grep second library/README")
@@ -497,6 +516,7 @@ def test_15_19_the_agent_is_told_of_an_edit_that_no_commit_of_its_submodule_has(
     assert '"not_in_the_checked_commit": ["library/README"]' in shop.read("prompt")
 
 
+@on_sqlite
 @pytest.mark.slow
 def test_15_22_a_projects_default_for_pythonpath_applies(shop, monkeypatch):
     monkeypatch.delenv("PYTHONPATH", raising=False)
@@ -504,7 +524,6 @@ def test_15_22_a_projects_default_for_pythonpath_applies(shop, monkeypatch):
     assert shop.task(script, check="sh check.sh").state == "done"
 
 
-@pytest.mark.slow
 def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop, caplog):
     (shop.folder / "node_modules").mkdir()
     shop.task(f"echo node_modules >> .gitignore; ln -s {shop.folder}/node_modules .", check="true")

@@ -34,7 +34,7 @@ class Leased:
         self.fence += 1
         self.attempts += 1
 
-    def give_back(self, available_at: float) -> None:
+    def requeue(self, available_at: float) -> None:
         """Make the row pending again."""
         self.state, self.lease_until, self.available_at = "pending", None, available_at
 
@@ -111,7 +111,7 @@ class Model:
             elif lost and task.attempts == task.sent.max_attempts:
                 self.end(task, "failed", "attempts exhausted")
             elif lost:
-                task.give_back(self.now)
+                task.requeue(self.now)
             else:
                 continue
             updated += 1
@@ -158,7 +158,7 @@ class Model:
         """The new state after a failed attempt of a valid claim."""
         again_at = self.now + BACKOFF_SECONDS
         if retryable and task.attempts < task.sent.max_attempts and again_at < task.sent.deadline:
-            task.give_back(again_at)
+            task.requeue(again_at)
             task.resumable.clear()
             return "pending"
         if retryable and task.attempts < task.sent.max_attempts:
@@ -169,7 +169,7 @@ class Model:
         """The new state after a valid claim was given back."""
         if task.sent.max_attempts == 1:
             return self.end(task, "failed", "attempts exhausted")
-        task.give_back(self.now)
+        task.requeue(self.now)
         task.attempts -= 1
         task.resumable.clear()
         return "pending"
@@ -214,5 +214,5 @@ class Model:
         elif permanent or reply.attempts >= DELIVERY_ATTEMPTS:
             reply.end("dead", self.now)
         else:
-            reply.give_back(self.now + backoff)
+            reply.requeue(self.now + backoff)
         return reply.state

@@ -98,7 +98,7 @@ class WaitingModel(Model):
         """End a transaction: nothing is left suspended without an open call, or blocked without a holder."""
         for task in self.open():
             if task.state == "suspended" and not self.open_calls(task):
-                task.give_back(self.now)
+                task.requeue(self.now)
             elif task.state == "blocked" and task.sent.key and self.line(task.sent)[0] is task:
                 task.state = "pending"
                 if not self.is_late(task):
@@ -139,7 +139,7 @@ class WaitingModel(Model):
             if kind == "wait_for":
                 sent = replace(sent, payload={"event": script}, queue=task.sent.queue)
             step.calls.append(self._add(sent, name, task))
-        task.give_back(step.wake_at or self.now)
+        task.requeue(step.wake_at or self.now)
         task.state, task.attempts, task.resumable = "suspended" if step.calls else "pending", 0, set()
         return task.state
 

@@ -12,7 +12,7 @@ from sqlalchemy.dialects.sqlite import pysqlite
 
 from recovery import Queue, migrate, open_engine
 from recovery.repositories.short_paths import claim_statement
-from recovery.repositories.tasks.claimable import Form
+from recovery.repositories.tasks.claimable import QueryVariant
 from recovery.storage import schema
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/tables.md"
@@ -26,7 +26,7 @@ def page():
         url = f"sqlite:///{folder}/queue.db"
         migrate(url)
         statements = claim_statements(url)
-    short = claim_statement(schema.tables(), Form(is_one=True), has_ends=False)
+    short = claim_statement(schema.tables(), QueryVariant(is_one=True), has_ends=False)
     parts = {"tables": tables(), "sqlite": sql(statements, "sqlite"), "postgresql": sql([(short, [])], "postgresql")}
     return GENERATED.sub(lambda match: f"{match[1]}{parts[match[2]]}\n{match[3]}", PAGE.read_text())
 

@@ -12,8 +12,8 @@ from typing import Annotated, Any
 import typer
 
 from recovery import NotFound, Queue, RecoveryError, Reply, Task, Unauthorized, WrongState
-from recovery.cli.commands.begun_calls import StartedCallWarnings
 from recovery.cli.commands.deliver import delivery_name
+from recovery.cli.commands.started_calls import StartedCallWarnings
 from recovery.cli.commands.tasks import latest_retry
 from recovery.cli.input.filters import Filter
 from recovery.cli.options import (

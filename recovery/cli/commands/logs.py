@@ -20,7 +20,7 @@ from recovery.cli.options import (
     call_with_retry,
     explain_or_exit,
 )
-from recovery.model.encoding.display import harmless, one_line
+from recovery.model.encoding.display import escape_multiline, one_line
 from recovery.model.logs import Log, without_colours
 from recovery.model.states import DONE, RUNNING, SUSPENDED, TASK_ENDED, TASK_OPEN
 from recovery.model.suggestions import for_this_database, suggested
@@ -79,7 +79,7 @@ class Printer:
         if log.end - last.end > len(output):
             self.remark("(Earlier output was not kept.)")
         if output:
-            print(harmless(without_colours(output)), end="", flush=True)
+            print(escape_multiline(without_colours(output)), end="", flush=True)
             self._is_in_line = not output.endswith(("\n", "\r"))
         if log.progress_line() not in ("", last.progress_line()):
             self.remark(f"Progress: {log.progress_line()}")

@@ -25,7 +25,7 @@ from recovery.cli.options import (
 )
 from recovery.cli.output.terminal import print_error
 from recovery.model.encoding.conversion import result_as_text
-from recovery.model.encoding.display import harmless, one_line, printable
+from recovery.model.encoding.display import escape_multiline, one_line, printable
 from recovery.model.failures import readable
 from recovery.model.states import DONE, PENDING, TASK_PARKED
 from recovery.model.suggestions import for_this_database, suggested
@@ -63,7 +63,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool)
         print(json.dumps(asdict(task)), flush=True)
     elif task.state == DONE:
         # Escape the result only on a terminal. In a pipe or a file it is data, and must not be changed.
-        print(harmless(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
+        print(escape_multiline(result_text(task)) if sys.stdout.isatty() else result_text(task), flush=True)
         for remark in agent_remarks(task):
             print(remark, file=sys.stderr, flush=True)
     else:

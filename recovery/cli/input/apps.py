@@ -23,7 +23,7 @@ from recovery.model.cron import DAY_SECONDS
 from recovery.model.suggestions import suggested_url, suggesting
 from recovery.queue import database_runtime
 from recovery.queue.joining import is_same_database
-from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_code_of
+from recovery.storage.backends import backend_of, check_tls, is_url_of, lend_credentials, needs_application_credentials
 from recovery.storage.log import warn_once
 from recovery.storage.settings import (
     SCHEMA_VARIABLE,
@@ -209,7 +209,7 @@ class ServedApp:
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
             is_same = is_url_of(engine, place.url)
-            if is_same or needs_code_of(engine, place.url):
+            if is_same or needs_application_credentials(engine, place.url):
                 with_arguments = place.url_with_arguments or (_text(url_of_engine(engine)) if is_same else place.url)
                 for url in (place.url, with_arguments):
                     context.run(lend_credentials, engine, url)
@@ -231,7 +231,7 @@ class ServedApp:
                 engine = engine_of(factory)
             if engine is not None:
                 check_tls(url, engine)
-                if needs_code_of(engine, url):
+                if needs_application_credentials(engine, url):
                     warn_once(BOUND_TOO_LATE)
 
     def _engines(self, app: App) -> list[tuple[sa.Engine, Context]]:

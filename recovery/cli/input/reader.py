@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from recovery import Envelope, InvalidEnvelope
 from recovery.cli.input.files import open_input, text_chunks
-from recovery.model.encoding.parsing import passed_limit
+from recovery.model.encoding.parsing import parser_limit_error
 from recovery.model.messages import generated_id
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import JSON_BYTES_MAX
@@ -126,7 +126,7 @@ class MessageReader:
                 return None
             raise self._syntax_error(error) from None
         except (RecursionError, ValueError) as error:
-            raise passed_limit(error, "payload") from None
+            raise parser_limit_error(error, "payload") from None
         # Check the following text, because an extra closing brace makes half a message look complete.
         following = match[1] if (match := REST_OF_LINE.match(self._text, end)) else ""
         if following not in ("", "\n", "{", "\ufeff", "]" if self.item else "["):

@@ -15,7 +15,7 @@ from typing import Final, TextIO
 
 from rich.cells import cell_len, chop_cells, set_cell_size
 
-from recovery.model.encoding.display import harmless, printable
+from recovery.model.encoding.display import escape_multiline, printable
 
 COLUMN_CELLS_MIN: Final = 19
 """The minimum width to which a table column is truncated, so that ids and timestamps stay complete."""
@@ -122,7 +122,7 @@ def quotation(text: str) -> Iterator[str]:
     The prefix prevents the text from being mistaken for the command's own output.
     """
     cells_max = max(COLUMN_CELLS_MIN, width() - 4)
-    for line in harmless(text).expandtabs().rstrip("\n").split("\n"):
+    for line in escape_multiline(text).expandtabs().rstrip("\n").split("\n"):
         for part in _parts(line, cells_max, 0):
             yield from (f"  | {piece}".rstrip() for piece in chop_cells(part, cells_max) or [""])
 

@@ -35,7 +35,7 @@ from recovery.cli.up.table import (
     unknown_key,
 )
 from recovery.errors import Misconfigured
-from recovery.model.encoding.parsing import passed_limit
+from recovery.model.encoding.parsing import parser_limit_error
 from recovery.model.messages import DEFAULT_QUEUES
 from recovery.model.validation import JSON_BYTES_MAX
 from recovery.storage.schema import tables
@@ -94,13 +94,13 @@ def _read_toml(name: str) -> dict[str, Any]:
     """Read and parse a TOML file. Raises Misconfigured or InvalidEnvelope."""
     text = read_text(name, JSON_BYTES_MAX)
     if DEEP_KEY.search(text):
-        raise passed_limit(RecursionError(), name)
+        raise parser_limit_error(RecursionError(), name)
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise Misconfigured(f"{name} is not valid TOML: {error}.{_paste_hint(text, error)}") from error
     except (RecursionError, ValueError) as error:
-        raise passed_limit(error, name) from None
+        raise parser_limit_error(error, name) from None
 
 
 def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
@@ -121,7 +121,7 @@ def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
     return f" The character there is {character}. Outside of a string, use only ASCII, with plain spaces and quotes."
 
 
-def enter_team(name: str, flags: dict[str, Any]) -> TeamFile:
+def load_team_and_chdir(name: str, flags: dict[str, Any]) -> TeamFile:
     """Parse a team file, and change the working directory to the file's folder.
 
     `flags` contains the options given on the command line, keyed by their TOML key. An error is raised only if the file
@@ -270,7 +270,7 @@ def _absolute(url: str, folder: Path) -> str:
     return parts.set(database=str(folder / parts.database)).render_as_string()
 
 
-def loose_ends(team: TeamFile) -> Iterator[str]:
+def missing_dependency_warnings(team: TeamFile) -> Iterator[str]:
     """Yield a warning for each TOML table that depends on something missing from the team file.
 
     An example is a schedule that sends to a queue for which the file has no worker.

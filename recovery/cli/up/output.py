@@ -11,7 +11,7 @@ from typing import Final
 
 from rich.cells import cell_len, set_cell_size
 
-from recovery.model.encoding.display import harmless
+from recovery.model.encoding.display import escape_multiline
 from recovery.worker.pool.processes import write_lines
 
 STANDARD_OUTPUT = 1
@@ -44,7 +44,7 @@ class _Stream:
 
     def write(self, lines: Sequence[str]) -> None:
         # Escape control characters, or a member could overwrite its prefix and impersonate another member.
-        texts = (self._prefix + harmless(f"{line}\n") for line in lines)
+        texts = (self._prefix + escape_multiline(f"{line}\n") for line in lines)
         with suppress(OSError):  # A closed terminal or a full disk must not stop the team.
             write_lines(self.target, (text.encode() for text in texts))
 

@@ -23,7 +23,7 @@ from recovery.cli.commands.work import WorkOptions
 from recovery.cli.input.mistakes import Mistakes, OptionError
 from recovery.cli.options import call_with_retry, database_options, open_database
 from recovery.cli.output.terminal import print_error
-from recovery.cli.up.file import STORED, TeamFile, format_errors, loose_ends
+from recovery.cli.up.file import STORED, TeamFile, format_errors, missing_dependency_warnings
 from recovery.cli.up.members import Member, NamedMembers
 from recovery.model.suggestions import suggested
 from recovery.storage.settings import is_service
@@ -45,7 +45,7 @@ def run_team(team: TeamFile, link_for: str) -> int:
         return 2
     if not is_service(team.url):
         call_with_retry(partial(_report_unlisted, team))
-    for warning in loose_ends(team):
+    for warning in missing_dependency_warnings(team):
         print(f"Warning: {warning}", file=sys.stderr)
     members = team.of(ServeOptions, DeliverOptions, WorkOptions)
     return NamedMembers(

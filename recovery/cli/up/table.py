@@ -17,7 +17,7 @@ import typer
 
 from recovery.cli.command import Options, command_of
 from recovery.cli.input.mistakes import Mistakes, OptionError
-from recovery.model.encoding.parsing import passed_limit
+from recovery.model.encoding.parsing import parser_limit_error
 
 ENVIRONMENT: Final = "env"
 PATHS: Final = ("FILE", "FOLDER")
@@ -89,7 +89,7 @@ def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes
         except typer.BadParameter as error:
             mistakes.append(OptionError(parameter.name, error.message or "This key is required."))
         except RecursionError as error:
-            mistakes.append(OptionError(parameter.name, str(passed_limit(error, "It"))))
+            mistakes.append(OptionError(parameter.name, str(parser_limit_error(error, "It"))))
         except ValueError as error:  # Also Misconfigured, from the callback of an option.
             mistakes.append(OptionError(parameter.name, str(error)))
     return None if mistakes else command.callback(**context.params)

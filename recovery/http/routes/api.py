@@ -8,10 +8,10 @@ from starlette import routing
 from starlette.requests import Request
 from starlette.responses import Response
 
-from recovery.compat.wire import former_answer
+from recovery.compat.wire import v1_response_converter
 from recovery.http.context import Context
 from recovery.http.openapi import document
-from recovery.http.problems import Answer, answering_errors
+from recovery.http.problems import JsonResponse, with_problem_responses
 from recovery.http.routes import ROUTES
 from recovery.http.routes.webhooks import WebhookApi
 from recovery.http.routing import Route
@@ -29,7 +29,7 @@ class Api:
         description = document(self._service.queue.settings.attempts_max)
 
         async def openapi(_: Request) -> Response:
-            return Answer(description)
+            return JsonResponse(description)
 
         paths: dict[str, dict[str, Route]] = {}
         # Names can contain slashes, so `/tasks/{task}` also matches `/tasks/{task}/cancel`, and must come after it.
@@ -51,8 +51,8 @@ class Api:
         async def answer(request: Request) -> Response:
             route = methods["GET" if request.method == "HEAD" else request.method]
             response = await route.answer(Context(service, request, await service.authenticate(request)))
-            if response.body and (convert := former_answer(request.headers, route.method, route.path)):
-                return await service.call(lambda: Answer(convert(bytes(response.body)), response.status_code))
+            if response.body and (convert := v1_response_converter(request.headers, route.method, route.path)):
+                return await service.call(lambda: JsonResponse(convert(bytes(response.body)), response.status_code))
             return response
 
-        return answering_errors(answer)
+        return with_problem_responses(answer)

@@ -19,7 +19,7 @@ from recovery.http.inputs import (
     RETRYABLE,
     THEN,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import JsonResponse
 from recovery.http.requests import (
     parse_json,
 )
@@ -56,7 +56,7 @@ def _parse(data: bytes) -> dict[str, Any]:
 
 
 def _lease(claim: Claim) -> Response:
-    return Answer({name: getattr(claim, name) for name in LEASE["properties"]})
+    return JsonResponse({name: getattr(claim, name) for name in LEASE["properties"]})
 
 
 @routes.add("POST", "/claims/renew", RENEWED, parse=_parse)
@@ -77,7 +77,7 @@ def checkpoint(
 ) -> Response:
     """Store a checkpoint for later attempts."""
     context.queue.checkpoint(claim, data)
-    return Answer({"state": "running"})
+    return JsonResponse({"state": "running"})
 
 
 @routes.add("POST", "/claims/finish", NEW_STATE, parse=_parse)
@@ -86,7 +86,7 @@ def finish(
 ) -> Response:
     """Finish the task as done. Safe to repeat."""
     context.queue.finish(claim, result, then=then)
-    return Answer({"state": DONE})
+    return JsonResponse({"state": DONE})
 
 
 @routes.add("POST", "/claims/fail", NEW_STATE, parse=_parse)
@@ -98,7 +98,7 @@ def fail(
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
     """Fail the current attempt."""
-    return Answer({"state": context.queue.fail(claim, reason, retryable=retryable, delay=delay)})
+    return JsonResponse({"state": context.queue.fail(claim, reason, retryable=retryable, delay=delay)})
 
 
 @routes.add("POST", "/claims/release", NEW_STATE, parse=_parse)
@@ -109,4 +109,4 @@ def release(
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
     """Release the task. The attempt does not count."""
-    return Answer({"state": context.queue.release(claim, began=began, delay=delay)})
+    return JsonResponse({"state": context.queue.release(claim, began=began, delay=delay)})

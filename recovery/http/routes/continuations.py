@@ -15,7 +15,7 @@ from recovery.http.inputs import (
     PAYLOAD,
     task_in_path,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import JsonResponse
 from recovery.http.requests import (
     checked_target,
 )
@@ -58,4 +58,4 @@ async def continue_task(
     ack = await context.service.call(
         context.queue.continue_task, task.task_id, payload, message_id=message_id, title=title
     )
-    return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
+    return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)

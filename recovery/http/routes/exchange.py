@@ -30,7 +30,7 @@ from recovery.http.inputs import (
     WORKER,
     read_worked_queues,
 )
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import (
     owner_prefix,
 )
@@ -190,7 +190,7 @@ def exchange(
         if updated.state == LOST:  # Hide the real reason: it reveals the task's state, and a claim can be guessed.
             updated.reason = "the task has ended, or another worker may have it"
     # Leave out the row numbers, which would reveal how many tasks other clients have sent.
-    return Answer({name: value for name, value in asdict(exchanged).items() if name != "numbers"})
+    return JsonResponse({name: value for name, value in asdict(exchanged).items() if name != "numbers"})
 
 
 routes.named("Exchange", fields_schema(declared_inputs(exchange)))

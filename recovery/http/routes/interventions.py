@@ -20,7 +20,7 @@ from recovery.http.inputs import (
     VisibleTask,
     task_in_path,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import JsonResponse
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
     BOOLEAN,
@@ -64,7 +64,7 @@ def cancel(
 ) -> Response:
     """Cancel a task."""
     was_open = context.queue.cancel(task.task_id, by=actor(context.access), why=why, chain=chain)
-    return Answer({"task": task.task_id, "cancelled": was_open})
+    return JsonResponse({"task": task.task_id, "cancelled": was_open})
 
 
 @routes.add("POST", "/tasks/{task}/retry", {202: ("A new task.", RETRIED), 200: ("A retry is already open.", RETRIED)})
@@ -81,7 +81,7 @@ async def retry(
     options: dict[str, Any] = {"expires_in": expires_in, "from_start": from_start, "budget_usd": budget_usd}
     ack = await context.service.call(context.queue.retry, task.task_id, by=actor(context.access), why=why, **options)
     warnings = {"warnings": ack.warnings} if ack.warnings else {}
-    return Answer({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
+    return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate} | warnings, 200 if ack.duplicate else 202)
 
 
 @routes.add("GET", "/retry-warnings/{task}", {200: ("The warnings, if any.", object_of(WARNINGS))})
@@ -96,7 +96,7 @@ def show_retry_warnings(
     # Warnings mention steps, so they are hidden from a token that may not read the payload.
     task_ids = [] if task.payload is None else [task.task_id]
     warnings = context.queue.retry_warnings(task_ids, from_start=from_start)
-    return Answer({"warnings": warnings.get(task.task_id, ())})
+    return JsonResponse({"warnings": warnings.get(task.task_id, ())})
 
 
 # This route is strict, because ignoring a misspelt `result` field would close the task without a result.
@@ -105,4 +105,4 @@ def resolve(
     context: Context, task: VisibleTask, why: Why = None, result: Annotated[Any, RESULT] = NO_RESULT
 ) -> Response:
     """Resolve a task that ended without a result. Requires an operator's token."""
-    return Answer(asdict(context.queue.resolve(task.task_id, result, by=actor(context.access), why=why)))
+    return JsonResponse(asdict(context.queue.resolve(task.task_id, result, by=actor(context.access), why=why)))

@@ -18,7 +18,7 @@ from recovery.http.fields import (
 from recovery.http.inputs import (
     task_in_path,
 )
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
     schema_of,
@@ -61,4 +61,4 @@ def _check_may_read(task: Task, _: Access) -> None:
 async def show_log(context: Context, task: Annotated[Task, task_in_path(_check_may_read)]) -> Response:
     """Return the progress and the most recent output of a task. Requires access to its payload."""
     log = await context.service.logs(task, context.access)
-    return Response(status_code=204) if log is None else Answer(asdict(log))
+    return Response(status_code=204) if log is None else JsonResponse(asdict(log))

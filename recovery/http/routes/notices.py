@@ -11,7 +11,7 @@ from starlette.responses import Response
 from recovery.http.context import Context
 from recovery.http.fields import FLAG, TEXT, Field, in_path
 from recovery.http.inputs import DELAY, WORKER
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import claim_of, owner_prefix
 from recovery.http.routing import Routes
 from recovery.http.schemas import BOOLEAN, KEY, NUMBER, list_of, object_of, ref, schema_of
@@ -66,7 +66,7 @@ def claim_notice(
     origin = checked_page_url(page_url)
     runtime.add_notices(recipients)
     notice = runtime.claim_notice(owner_prefix(context.access) + worker, recipients, origin)
-    return Response(status_code=204) if notice is None else Answer(asdict(_visible_part(notice, context)))
+    return Response(status_code=204) if notice is None else JsonResponse(asdict(_visible_part(notice, context)))
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
@@ -81,7 +81,7 @@ def _visible_part(notice: Delivery, context: Context) -> Delivery:
 @routes.add("POST", "/notices/renew", {200: ("The lease is renewed.", object_of({"lease_until": NUMBER}))})
 def renew_notice(context: Context, claim: OwnNotice) -> Response:
     """Renew the lease on a notice."""
-    return Answer({"lease_until": context.queue.runtime.renew_notice(claim).lease_until})
+    return JsonResponse({"lease_until": context.queue.runtime.renew_notice(claim).lease_until})
 
 
 @routes.add("POST", "/notices/settle", {200: ("The outcome is stored.", SETTLED)})
@@ -98,10 +98,10 @@ def settle_notice(
 ) -> Response:
     """Record the outcome of a notice's delivery."""
     outcome = {"error": error, "permanent": permanent, "reached": reached, "delay": delay or 0.0}
-    return Answer({"state": context.queue.runtime.settle_notice(claim, delivered=delivered, **outcome)})
+    return JsonResponse({"state": context.queue.runtime.settle_notice(claim, delivered=delivered, **outcome)})
 
 
 @routes.add("GET", "/notices/{person}", {200: ("Whether such a question exists.", object_of({"has_open": BOOLEAN}))})
 def has_open_notices(context: Context, person: Annotated[tuple[str, ...], PERSON]) -> Response:
     """Check whether an open question to a person has yet to be delivered."""
-    return Answer({"has_open": context.queue.runtime.has_open_notices(person)})
+    return JsonResponse({"has_open": context.queue.runtime.has_open_notices(person)})

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from recovery.http.context import Context
 from recovery.http.fields import in_query
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.routing import Routes
 from recovery.http.schemas import schema_of
 from recovery.model.overview import Overview
@@ -26,14 +26,14 @@ def show_overview(
 ) -> Response:
     """Return what needs attention, with failures grouped by their cause. Requires an operator's token."""
     _check_operates(context)
-    return Answer(asdict(context.service.queue.overview(sender=sender)))
+    return JsonResponse(asdict(context.service.queue.overview(sender=sender)))
 
 
 @routes.add("GET", "/workload", {200: ("The workload.", WORKLOAD)})
 def show_workload(context: Context) -> Response:
     """Return the rates and slots of each queue, and the run times of each function. Requires an operator's token."""
     _check_operates(context)
-    return Answer(asdict(context.service.queue.workload()))
+    return JsonResponse(asdict(context.service.queue.workload()))
 
 
 def _check_operates(context: Context) -> None:

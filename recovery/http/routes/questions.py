@@ -15,7 +15,7 @@ from recovery.http.fields import (
 from recovery.http.inputs import (
     VisibleTask,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import JsonResponse
 from recovery.http.routing import Routes
 from recovery.http.schemas import (
     STRING,
@@ -23,7 +23,7 @@ from recovery.http.schemas import (
     object_of,
     ref,
 )
-from recovery.http.service import shown
+from recovery.http.service import task_json
 from recovery.model.states import DONE
 
 routes: Final = Routes()
@@ -38,7 +38,7 @@ async def list_questions(
     context: Context, to: Annotated[str | None, in_query("to", "Only questions addressed to this person.")] = None
 ) -> Response:
     """List the open questions addressed to you, oldest first. An operator sees everyone's."""
-    return Answer([shown(task) for task in await context.service.questions(context.access, to)])
+    return JsonResponse([task_json(task) for task in await context.service.questions(context.access, to)])
 
 
 @routes.add(
@@ -49,4 +49,4 @@ async def answer_question(
 ) -> Response:
     """Answer a question. Requires a token with `--answer` that belongs to the person asked or to an operator."""
     await context.service.answer(task, answer, context.access, comment)
-    return Answer({"task": task.task_id, "state": DONE})
+    return JsonResponse({"task": task.task_id, "state": DONE})

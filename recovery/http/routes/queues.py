@@ -22,7 +22,7 @@ from recovery.http.inputs import (
     WAIT,
     WORKER,
 )
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import (
     owner_prefix,
 )
@@ -70,7 +70,7 @@ def list_queues(context: Context, with_ended: Annotated[bool, ENDED] = False) ->
     """Count the tasks in the queues that your token may work on."""
     access = context.access
     statuses = context.queue.queues(with_ended=with_ended)
-    return Answer([asdict(status) for status in statuses if access.operates or status.queue in access.works_on])
+    return JsonResponse([asdict(status) for status in statuses if access.operates or status.queue in access.works_on])
 
 
 @routes.add("POST", "/queues/{queue}/claim", {200: ("A claim.", CLAIM), 204: ("There is no task.", None)})
@@ -92,7 +92,7 @@ async def claim(
 
     watch = partial(service.runtime.watches.tasks, queues, competes=True)
     claimed = await context.long_poll(poll, watch, wait, service.claim_polls)
-    return Response(status_code=204) if claimed is None else Answer(asdict(claimed))
+    return Response(status_code=204) if claimed is None else JsonResponse(asdict(claimed))
 
 
 @routes.add("GET", "/queues/{queue}/claimable", {200: ("The queues that have a claimable task.", list_of(KEY))})
@@ -106,7 +106,7 @@ async def list_claimable(
         return await service.call(service.runtime.watches.claimable, checked_names(queues, "queues")) or None
 
     watch = partial(service.runtime.watch_tasks, queues)
-    return Answer(await context.long_poll(poll, watch, wait, service.read_polls) or [])
+    return JsonResponse(await context.long_poll(poll, watch, wait, service.read_polls) or [])
 
 
 def _read_queue_to_limit(queue: str, _: str, context: Context) -> str:

@@ -16,7 +16,7 @@ from recovery.http.inputs import (
     OWN_CLAIM,
     PAYLOAD,
 )
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import (
     checked_target,
     claim_of,
@@ -98,7 +98,7 @@ async def send(context: Context, body: Annotated[Any, WholeBody(one_or_list(ref(
         acks = [await service.call(context.queue.receive, envelopes[0], auth, parent=parent)]
     answers = [{"task": ack.task_id, "duplicate": ack.duplicate} for ack in acks]
     status = 200 if all(ack.duplicate for ack in acks) else 202
-    return Answer(answers if isinstance(body, list) else answers[0], status)
+    return JsonResponse(answers if isinstance(body, list) else answers[0], status)
 
 
 def _read_queue(value: object, _: str, context: Context) -> object:
@@ -118,4 +118,4 @@ async def emit(
     """Emit an event, and wake the tasks that are waiting for it."""
     await context.service.use_rate(context.access)
     ack = await context.service.call(context.queue.emit, name, payload, to=to)
-    return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
+    return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)

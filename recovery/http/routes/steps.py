@@ -30,7 +30,7 @@ from recovery.http.inputs import (
     OPTIONS,
     OWN_CLAIM,
 )
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import (
     claim_of,
     message_of,
@@ -58,7 +58,7 @@ from recovery.model.validation import (
     checked_text,
 )
 from recovery.model.workflows import new_steps
-from recovery.model.workflows.approvals import Decision, Guard
+from recovery.model.workflows.approvals import ApprovalRequirement, Decision
 from recovery.model.workflows.events import wait_payload
 from recovery.model.workflows.steps import FIRST_STEP, NewStep, Note, StepItem, StepKind, StepNote
 
@@ -211,7 +211,7 @@ def list_steps(
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
     """Return the steps that a claimed task has taken. To add a step that waits, use an exchange."""
-    return Answer([asdict(item) for item in context.queue.runtime.steps(claim, step)])
+    return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
 REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string", "null"]}}, "required": ["refusal"]}
@@ -222,7 +222,9 @@ def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
     """Record that the function of a new step is starting, so that a retry can warn about it. Safe to repeat."""
-    return Answer({"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))})
+    return JsonResponse(
+        {"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))}
+    )
 
 
 @routes.add("POST", "/claims/once", {204: ("The step is stored.", None)})
@@ -258,4 +260,6 @@ def decide_approval(
         raise Problem(
             422, "Nobody may answer their own question. Give the worker a token with a different name.", "person"
         )
-    return Answer(asdict(context.queue.runtime.decide_approval(claim, Guard(person, valid_seconds))))
+    return JsonResponse(
+        asdict(context.queue.runtime.decide_approval(claim, ApprovalRequirement(person, valid_seconds)))
+    )

@@ -16,7 +16,7 @@ from urllib.parse import unquote_to_bytes
 from starlette.requests import Request
 from starlette.responses import Response
 
-from recovery.http.problems import Answer, Problem
+from recovery.http.problems import JsonResponse, Problem
 from recovery.http.requests import parse_json, read_body, stream_body, too_large
 from recovery.model.access.signing import standard_key
 from recovery.model.access.webhooks import GITHUB, STANDARD, STRIPE, Event, Webhook, takes_event
@@ -213,7 +213,7 @@ class FromStandard(Incoming):
         fields = self.webhook.fields
         is_mcp = MCP_HEADER in self._request.headers and isinstance(body, dict)
         if name == "verification" and _text(body, "challenge") and (is_mcp or len(body) == 2):
-            return Answer({"challenge": body["challenge"]})
+            return JsonResponse({"challenge": body["challenge"]})
         # A control event, such as `gap`, must reach the subscriber with all its fields.
         is_control = is_mcp and name is not None
         if is_mcp:
@@ -287,4 +287,6 @@ def _text(body: Any, name: str) -> str | None:
 
 
 def _ignored() -> Response:
-    return Answer({"ignored": True, "detail": "The signature is valid, but the webhook does not accept this event."})
+    return JsonResponse(
+        {"ignored": True, "detail": "The signature is valid, but the webhook does not accept this event."}
+    )

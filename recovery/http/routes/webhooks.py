@@ -10,7 +10,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from recovery.errors import InvalidEnvelope, RateLimited, RecoveryError
-from recovery.http.problems import Answer, Problem, answering_errors, problem_of
+from recovery.http.problems import JsonResponse, Problem, problem_of, with_problem_responses
 from recovery.http.routes.webhook_kinds import KINDS, Incoming
 from recovery.http.service import Service
 from recovery.model.access.webhooks import NAME, PATH_PREFIX, Webhook
@@ -45,7 +45,7 @@ class WebhookApi:
 
     def route(self) -> Route:
         """Return the Starlette route that receives all webhooks."""
-        return Route(PATH_PREFIX + "{name}", answering_errors(self._answer), methods=["POST"])
+        return Route(PATH_PREFIX + "{name}", with_problem_responses(self._answer), methods=["POST"])
 
     async def _answer(self, request: Request) -> Response:
         name = request.path_params["name"]
@@ -111,7 +111,7 @@ class WebhookApi:
             if error.field == "payload" and error.limit is not None:
                 raise Problem(413, f"{error} {LESS}", error.field, error.limit) from error
             raise
-        return Answer({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
+        return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 
     async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
         """Record that a delivery was refused. If the database is unavailable, keep trying in the background."""

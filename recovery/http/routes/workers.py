@@ -21,7 +21,7 @@ from recovery.http.fields import (
 from recovery.http.inputs import (
     read_worked_queues,
 )
-from recovery.http.problems import Answer
+from recovery.http.problems import JsonResponse
 from recovery.http.requests import (
     BODY_BYTES_MAX,
     owner_prefix,
@@ -45,7 +45,7 @@ from recovery.model.validation import (
     NAMES_MAX,
     checked_text,
 )
-from recovery.remote.protocol import PROTOCOL, TOLD_LIMITS
+from recovery.remote.protocol import PROTOCOL, REPORTED_SETTINGS
 
 routes: Final = Routes()
 PAUSE_FIELDS: Final[Fields] = {
@@ -113,5 +113,5 @@ async def forget_worker(context: Context, owner: Owner) -> Response:
 @routes.add("GET", "/token", {200: ("The token.", TOKEN)})
 async def show_token(context: Context) -> Response:
     """Return what your token allows, and the settings for workers."""
-    limits = {name: getattr(context.queue.settings, name) for name in TOLD_LIMITS}
-    return Answer(asdict(context.access) | limits | {"request_bytes_max": BODY_BYTES_MAX, "protocol": PROTOCOL})
+    limits = {name: getattr(context.queue.settings, name) for name in REPORTED_SETTINGS}
+    return JsonResponse(asdict(context.access) | limits | {"request_bytes_max": BODY_BYTES_MAX, "protocol": PROTOCOL})

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 from markupsafe import Markup
 
-from recovery.model.encoding.display import harmless
+from recovery.model.encoding.display import escape_multiline
 from recovery.model.messages import Task
 from recovery.model.overview import BAD_END_HOURS, FALLING_BEHIND, WILL_EXPIRE, Concern, FailureGroup
 from recovery.model.secrets import masked
@@ -44,12 +44,12 @@ def printable(value: object) -> object:
 
     Markup is returned unchanged, because the values that it was built from have already been escaped.
     """
-    return harmless(value) if isinstance(value, str) and not hasattr(value, "__html__") else value
+    return escape_multiline(value) if isinstance(value, str) and not hasattr(value, "__html__") else value
 
 
 def with_links(text: str) -> Markup:
     """Return a text as HTML in which each https:// URL is a link. A link shows the full URL, with the host in bold."""
-    text = harmless(text)
+    text = escape_multiline(text)
     parts = []
     end = 0
     for match in ADDRESS.finditer(text):

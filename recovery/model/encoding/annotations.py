@@ -95,7 +95,7 @@ class Reader:
             return value
 
 
-def own_form(value: Any) -> Any:
+def serialize_by_class(value: Any) -> Any:
     """Serialize a value with pydantic, based on its class. Return it unchanged if it would not survive a round trip."""
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]

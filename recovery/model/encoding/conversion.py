@@ -18,7 +18,7 @@ from typing import Any
 from uuid import UUID
 
 from recovery.errors import InvalidEnvelope
-from recovery.model.encoding.annotations import lost_field, own_form
+from recovery.model.encoding.annotations import lost_field, serialize_by_class
 from recovery.model.encoding.comparison import field_names
 from recovery.model.messages import Envelope, Message
 
@@ -150,7 +150,7 @@ class LooseConversion(Conversion):
         if isinstance(value, Mapping):
             renamed = {self._key(key): item for key, item in value.items()}
             return renamed if len(renamed) == len(value) else value
-        return list(value) if isinstance(value, Sequence | MappingView) else own_form(value)  # type: ignore[arg-type]
+        return list(value) if isinstance(value, Sequence | MappingView) else serialize_by_class(value)  # type: ignore[arg-type]
 
     def _key(self, key: Any) -> Any:
         plain = self._form(key)

@@ -35,7 +35,7 @@ def printable(line: str) -> str:
     return line if line.isascii() and line.isprintable() else _SUSPECT.sub(_escape_match, line)
 
 
-def harmless(text: str) -> str:
+def escape_multiline(text: str) -> str:
     """Escape the unsafe characters in a text, but keep line breaks and tabs. CRLF line endings become LF."""
     return re.sub(r"[^\n\t]+", lambda match: printable(match[0]), text.replace("\r\n", "\n"))
 

@@ -26,7 +26,7 @@ def parsed_json(text: str | bytes, field: str, remedy: str = "") -> Any:
     except UnicodeDecodeError:
         cause = "It is not text in UTF-8"
     except (RecursionError, ValueError) as error:
-        raise passed_limit(error, field) from None
+        raise parser_limit_error(error, field) from None
     raise InvalidEnvelope(f"{field} is not valid JSON. {cause}. {remedy}".rstrip(), field=field)
 
 
@@ -34,7 +34,7 @@ def _refuse_constant(_: str) -> NoReturn:
     raise FloatingPointError
 
 
-def passed_limit(error: RecursionError | ValueError, field: str) -> InvalidEnvelope:
+def parser_limit_error(error: RecursionError | ValueError, field: str) -> InvalidEnvelope:
     """Build the error for valid input that Python cannot parse, because of deep nesting or a huge number."""
     if isinstance(error, RecursionError):
         return InvalidEnvelope(f"{field} must have at most {JSON_DEPTH_MAX} levels.", field=field, limit=JSON_DEPTH_MAX)

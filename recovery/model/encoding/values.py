@@ -40,7 +40,7 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
     raise InvalidEnvelope(f"{subject} {problem}.", field=name)
 
 
-def can_pass_as_it_is(value: Any, reader: Reader, name: str) -> bool:
+def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
     """Return whether an argument that does not match its annotation can be sent unconverted.
 
     It must be plain JSON, and must not be rejected merely for unknown fields or enum members, because a worker would

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
-from recovery.model.encoding.display import harmless, quoted_text
+from recovery.model.encoding.display import escape_multiline, quoted_text
 from recovery.model.messages import Approval, Task
 from recovery.model.secrets import masked
 from recovery.model.validation import TIME_MAX, checked_seconds, is_text_key
@@ -23,7 +23,7 @@ QUESTION_ID: Final = re.compile(rf"{CALL_PREFIX}\w+:approval-\d+:0")
 
 
 @dataclass(frozen=True, slots=True)
-class Guard:
+class ApprovalRequirement:
     """A worker's requirement that `person` approves a task before it runs.
 
     An approval is valid for `valid_seconds`, or until the task's deadline if that is None.
@@ -45,7 +45,7 @@ class Decision:
     reason: str | None = None
 
 
-def check_guard(person: object, valid_seconds: object) -> None:
+def check_approval_options(person: object, valid_seconds: object) -> None:
     """Validate the options `approval` and `approval_valid_seconds`, unless they are None. Raises Misconfigured."""
     if person is not None and not is_text_key(person):
         raise Misconfigured(
@@ -72,7 +72,7 @@ def question_text(task: Task, remarks: Sequence[str]) -> str:
     """Build the question that the approver sees. Raises InvalidEnvelope if the payload is too long to show in full."""
     payload = json.dumps(masked(task.payload), indent=2, ensure_ascii=False)
     if len(payload) <= PAYLOAD_CHARACTERS_MAX:
-        payload = harmless(payload)  # The escapes are unambiguous, because JSON doubles literal backslashes.
+        payload = escape_multiline(payload)  # The escapes are unambiguous, because JSON doubles literal backslashes.
     if len(payload) > PAYLOAD_CHARACTERS_MAX:
         raise InvalidEnvelope(f"It takes more than {PAYLOAD_CHARACTERS_MAX} characters.", field="payload")
     attempts = "" if task.max_attempts == 1 else f" (one yes allows up to {task.max_attempts} attempts)"

@@ -19,7 +19,7 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 INCOMPLETE: Final = "?"
 """The suffix of a hash that does not cover all of a function's inputs. Equal hashes then do not prove equal inputs."""
 HASH_CHARACTERS: Final = 32
-SECOND: Final = "/"
+HASH_DELIMITER: Final = "/"
 """The delimiter around the second hash in the result of `hash_arguments`."""
 
 
@@ -49,12 +49,12 @@ def hash_arguments(call: partial[Any]) -> str:
     if not has_rows:
         return first
     second = _hashed(by_identity, is_complete=None not in by_identity.values())
-    return f"{first[:HASH_CHARACTERS]}{SECOND}{second}{SECOND}{first[HASH_CHARACTERS:]}"
+    return f"{first[:HASH_CHARACTERS]}{HASH_DELIMITER}{second}{HASH_DELIMITER}{first[HASH_CHARACTERS:]}"
 
 
 def hashes_in(arguments: str) -> list[str]:
     """Split a result of `hash_arguments` into a list of one or two hashes."""
-    start, *others = arguments.split(SECOND)
+    start, *others = arguments.split(HASH_DELIMITER)
     return [start + others[1], others[0]] if len(others) == 2 else [arguments]
 
 
@@ -68,7 +68,7 @@ def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
     return list(zip(hashes_in(stored), hashes_in(current), strict=False))[-1]
 
 
-def differ(stored: str | None, current: str | None) -> bool:
+def hashes_differ(stored: str | None, current: str | None) -> bool:
     """Return whether two argument hashes prove that the arguments differ. A missing hash proves nothing."""
     if stored is None or current is None:
         return False
@@ -82,7 +82,7 @@ def is_complete(arguments: str | None) -> bool:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Subject:
+class CallTarget:
     """Identifies the function that a `once` step calls and the objects that it may act on, within a single run.
 
     It is used to detect two steps that have equal argument hashes, but may act on different things.
@@ -92,7 +92,7 @@ class Subject:
     objects: Sequence[object]
 
     @classmethod
-    def of(cls, call: partial[Any]) -> Subject:
+    def of(cls, call: partial[Any]) -> CallTarget:
         """Return the subject of a function call.
 
         A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even an
@@ -104,7 +104,7 @@ class Subject:
             id(code) if code else None, [object()] if call.args or call.keywords else _implicit_inputs(call.func)
         )
 
-    def may_differ_from(self, other: Subject) -> bool:
+    def may_differ_from(self, other: CallTarget) -> bool:
         """Return whether this step and another step with the same function may act on different objects."""
         return list(map(id, self.objects)) != list(map(id, other.objects))
 

@@ -130,9 +130,9 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
     if message.deadline is None and message.expires_in is None:
         call.deadline = NO_DEADLINE
     call.reply_to = None
-    return placed(call, place)
+    return with_step_ids(call, place)
 
 
-def placed(call: NewMessage, place: str) -> NewMessage:
+def with_step_ids(call: NewMessage, place: str) -> NewMessage:
     """Return a copy of a call whose message id and task id are derived from `place`, such as `TASK:STEP:ITEM`."""
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from recovery.model.workflows.arguments import Subject, comparable, differ, hashes_in, is_complete
+from recovery.model.workflows.arguments import CallTarget, comparable, hashes_differ, hashes_in, is_complete
 from recovery.model.workflows.steps import (
     FIRST_STEP,
     NewStep,
@@ -55,7 +55,7 @@ class WantedStep:
     may_change: bool = False
     has_strict_arguments: bool = False
     seconds: float = 0.0
-    subject: Subject | None = field(default=None, repr=False)
+    subject: CallTarget | None = field(default=None, repr=False)
 
     @cached_property
     def contents(self) -> list[str]:
@@ -75,7 +75,7 @@ class WantedStep:
 
     def has_other_arguments(self, items: Items) -> bool:
         """Return whether this is a `once` step whose arguments provably differ from the stored step's."""
-        return differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
+        return hashes_differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
 
 
 class StoredSteps:
@@ -97,7 +97,7 @@ class StoredSteps:
 
         An entry is removed when this run takes the cleanup again.
         """
-        self._incomparable: dict[tuple[object, ...], tuple[int, Subject]] = {}
+        self._incomparable: dict[tuple[object, ...], tuple[int, CallTarget]] = {}
         """The number and subject of the first unnamed `once` step replayed for each function and incomplete hash."""
         self.next_number = max([FIRST_STEP - 1, *self._ahead]) + 1
         self.notes: list[StepNote] = []
@@ -129,7 +129,7 @@ class StoredSteps:
         self._cleanups = []
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
-    def _note_if_incomparable(self, wanted: WantedStep, subject: Subject, items: Items) -> None:
+    def _note_if_incomparable(self, wanted: WantedStep, subject: CallTarget, items: Items) -> None:
         """Record a note if this `once` step can be distinguished from an earlier one only by their order.
 
         A replay could then give one step the other's result.

@@ -40,7 +40,13 @@ from recovery.repositories.base import among_parameter
 from recovery.repositories.leases import has_overdue
 from recovery.repositories.limits import has_limits
 from recovery.repositories.rows import Row
-from recovery.repositories.tasks.bookmarks import OVERDUE_SINCE, PlacedRow, has_bookmarked_row, place_in, table_id
+from recovery.repositories.tasks.bookmarks import (
+    OVERDUE_SINCE,
+    PositionedRow,
+    has_bookmarked_row,
+    position_in,
+    table_id,
+)
 from recovery.repositories.tasks.queries import (
     CLAIMED_COLUMNS,
     ClaimableTaskRow,
@@ -71,7 +77,7 @@ IN_TIME_MAX: Final = 1_000
 """The maximum number of tasks that the `tasks_in_time` query is allowed to sort."""
 
 
-class Form(NamedTuple):
+class QueryVariant(NamedTuple):
     """The options that select a variant of the claim query.
 
     `is_one` means that a single queue is searched. `applies_limits` means that the caller enforces queue limits itself.
@@ -92,8 +98,8 @@ class Search(NamedTuple):
     start: Mapping[str, Any]
     applies_limits: bool = False
 
-    def form(self) -> Form:
-        return Form(len(self.queues) == 1, bool(self.start), self.applies_limits)
+    def form(self) -> QueryVariant:
+        return QueryVariant(len(self.queues) == 1, bool(self.start), self.applies_limits)
 
     def parameters(self) -> dict[str, Any]:
         """Return the parameters of the search's first statement."""
@@ -101,7 +107,7 @@ class Search(NamedTuple):
         return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
 
-class SearchRow(ClaimableTaskRow, PlacedRow):
+class SearchRow(ClaimableTaskRow, PositionedRow):
     """A task that a search has locked."""
 
 
@@ -133,7 +139,7 @@ class SearchResult(NamedTuple):
 
 
 @cache
-def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
+def claimable_tasks(tables: Tables, dialect: str, form: QueryVariant) -> sa.Executable:
     """Build the query that locks up to `:limit` claimable tasks in `:queues`.
 
     All tasks come from one priority: the highest that has claimable tasks and does not exceed `:priority_max`. If any
@@ -173,7 +179,7 @@ def claimable_tasks(tables: Tables, dialect: str, form: Form) -> sa.Executable:
     if queues is None:
         rows = _locked(rows.with_only_columns(*_columns(tasks, dialect)))
     elif is_merged:
-        rows = _lock_in_order(tasks, _merged(queues, rows, tasks, place_in(highest) if has_bookmark else BEGINNING))
+        rows = _lock_in_order(tasks, _merged(queues, rows, tasks, position_in(highest) if has_bookmark else BEGINNING))
     else:  # SQLite has neither LATERAL nor locks on rows.
         first = tables.tasks.alias("first")
         rows = sa.select(*_columns(first, dialect)).join_from(queues, first, first.c.number.in_(rows))
@@ -236,7 +242,7 @@ def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_b
     rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
     rows = rows.where(tasks.c.priority == priority, tasks.c.available_at <= NOW_ONCE)
     if has_bookmark:
-        rows = rows.where(sa.tuple_(*order) >= sa.tuple_(*place_in(priority)))
+        rows = rows.where(sa.tuple_(*order) >= sa.tuple_(*position_in(priority)))
     return rows.order_by(*order).correlate_except(tasks)
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from recovery.errors import Busy
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json
-from recovery.model.exchange import Unaffordable
+from recovery.model.exchange import OverBudgetTask
 from recovery.model.inputs.claims import checked_claim
 from recovery.model.messages import DEFAULT_QUEUES, Claim
 from recovery.model.options import PRIORITY_MAX
@@ -66,7 +66,7 @@ class ClaimRepository(Repository):
         self.leases = self.endings.leases
         self.numbers: dict[str, int] = {}
         """Maps the id of each task that this repository claimed to its row number."""
-        self.unaffordable: tuple[Unaffordable, ...] = ()
+        self.over_budget: tuple[OverBudgetTask, ...] = ()
         """The tasks that were marked as failed instead of being claimed, because their budget was spent."""
         self.limited: set[str] = set()
         """The requested queues that have limits. They may still have claimable tasks after a partial claim."""
@@ -236,8 +236,8 @@ class ClaimRepository(Repository):
         locked = self.leases.lock(spent).values()
         self.endings.end(states.FAILED, [(row, canonical_json(spent[row.task_id])) for row in locked])
         failed = LookupRepository(self.unit).stored_batch(list(spent)).values() if spent else ()
-        self.unaffordable += tuple(
-            Unaffordable(task.task_id, task.queue, task.message_id, task.fence, spent[task.task_id], task.title)
+        self.over_budget += tuple(
+            OverBudgetTask(task.task_id, task.queue, task.message_id, task.fence, spent[task.task_id], task.title)
             for task in map(as_task, sorted(failed, key=lambda row: row.number))
         )
         return [row for row in rows if row.task_id not in spent]

@@ -25,10 +25,10 @@ from recovery.repositories.base import Change, Repository
 from recovery.repositories.entries import CANCEL, JournalEntryRepository, Kind
 from recovery.repositories.inbox import MessageRepository
 from recovery.repositories.keys import KeyRepository, held_by, keys_of
-from recovery.repositories.leases import GivenBack, fenced
+from recovery.repositories.leases import Requeue, fenced
 from recovery.repositories.replies import ReplyRepository
 from recovery.repositories.rows import IdentifiedTaskRow, StoredTaskRow, TaskRow
-from recovery.repositories.short_paths import End, ShortPaths, are_different, may_end
+from recovery.repositories.short_paths import Completion, ShortPaths, have_distinct_tasks, may_end
 from recovery.repositories.tasks.callers import CallerRepository
 from recovery.repositories.tasks.locking import NOT_RESUMABLE, UNKNOWN_TASK, TaskLeases
 from recovery.repositories.tasks.lookups import LookupRepository
@@ -59,7 +59,7 @@ class FailedForGood(NamedTuple):
     last_error: str | None = None
 
 
-AttemptEnd: TypeAlias = GivenBack[TaskRow] | FailedForGood
+AttemptEnd: TypeAlias = Requeue[TaskRow] | FailedForGood
 
 
 def state_after(end: AttemptEnd) -> str:
@@ -86,8 +86,8 @@ class EndingRepository(Repository):
         """
         finishes = [item for item in items if not isinstance(item, Verdict)]
         done: Collection[str] = ()
-        if self.unit.has_short_paths and are_different(item.claim for item in finishes):
-            ends = [End(claim, result) for claim, result, then in finishes if not then and may_end(claim)]
+        if self.unit.has_short_paths and have_distinct_tasks(item.claim for item in finishes):
+            ends = [Completion(claim, result) for claim, result, then in finishes if not then and may_end(claim)]
             done = ShortPaths(self.unit).finish(ends) if ends else ()
         task_ids = [item.claim.task_id for item in finishes if not (done and item.claim.task_id in done)]
         rows = self.leases.lock(task_ids, skip_locked=bool(done))
@@ -182,7 +182,7 @@ class EndingRepository(Repository):
         )
         if retryable and row.attempts < row.max_attempts and available_at < row.deadline:
             values |= {"attempts": row.attempts, "resumes": NOT_RESUMABLE}
-            return GivenBack(row, available_at, text, Kind.FAILED, values)
+            return Requeue(row, available_at, text, Kind.FAILED, values)
         if row.attempts < row.max_attempts and retryable:
             text = storable_error(text, REASON_BYTES_MAX - len(NO_TIME_LEFT)) + NO_TIME_LEFT
         return FailedForGood(row, text)
@@ -206,11 +206,11 @@ class EndingRepository(Repository):
         if began and row.max_attempts == 1:
             return FailedForGood(row, states.ATTEMPTS_EXHAUSTED, last_error=reason)
         values |= {"attempts": row.attempts - 1, "resumes": NOT_RESUMABLE}
-        return GivenBack(row, available_at, reason, kind, values)
+        return Requeue(row, available_at, reason, kind, values)
 
     def end_attempts(self, ends: Sequence[AttemptEnd]) -> list[str]:
         """Store a batch of outcomes from `after_failure` and `after_release`. Return the tasks' new states."""
-        self.leases.give_back_each([end for end in ends if isinstance(end, GivenBack)])
+        self.leases.requeue_each([end for end in ends if isinstance(end, Requeue)])
         failed = [end for end in ends if isinstance(end, FailedForGood)]
         released = [end for end in failed if end.last_error is not None]
         errors = [{"last_error": end.last_error} for end in released]
@@ -231,7 +231,7 @@ class EndingRepository(Repository):
         self.end_with_reason(states.FAILED, exhausted, states.ATTEMPTS_EXHAUSTED)
         requeued = [row for row in lost if row.attempts < row.max_attempts]
         if requeued:
-            self.leases.give_back(requeued, max(row.now for row in requeued), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
+            self.leases.requeue(requeued, max(row.now for row in requeued), states.LEASE_EXPIRED, Kind.LEASE_EXPIRED)
             # A task that crashes the whole machine cannot be identified. Run each last attempt in isolation, so that
             # such a task cannot use up the last attempt of another.
             last_chance = [row for row in requeued if row.attempts + 1 == row.max_attempts]

@@ -16,7 +16,7 @@ from recovery.model.encoding.canonical import OWN_ID_AT, RETRY_PREFIX, canonical
 from recovery.model.failures import AT, NO_MESSAGE, cause_of, error_of
 from recovery.model.filters import COUNTED_MAX, TaskFilter
 from recovery.model.messages import FUNCTION_KEY, Task
-from recovery.model.secrets import has_argument, stored_part
+from recovery.model.secrets import has_argument, search_substring
 from recovery.repositories.base import Repository, first_by
 from recovery.repositories.entries import CAUSE, RETRY, TASK, Kind
 from recovery.repositories.rows import StoredTaskRow
@@ -33,9 +33,9 @@ COUNTED_PAGE: Final = 500
 
 
 class ListedRow(StoredTaskRow):
-    """A task in a list. `named_cause` is selected only when filtering by cause, and is otherwise None."""
+    """A task in a list. `explicit_cause` is selected only when filtering by cause, and is otherwise None."""
 
-    named_cause: str | None
+    explicit_cause: str | None
 
 
 class ListRepository(Repository):
@@ -47,14 +47,14 @@ class ListRepository(Repository):
 
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
         """Return a page of matching tasks. A running task whose lease has expired is reported as pending."""
-        cause = (sa.null() if wanted.cause is None else named_cause(self.tables)).label("named_cause")
+        cause = (sa.null() if wanted.cause is None else explicit_cause(self.tables)).label("explicit_cause")
         size = max(limit, CANDIDATES_MIN) if wanted.argument or wanted.cause else limit
         tasks: list[Task] = []
         while len(tasks) < limit:
             rows = self.fetch(ListedRow, self._page(wanted, newest, size, after).add_columns(cause))
             for row in rows:
                 after = _as_listed_task(row)
-                is_wanted = _matches_cause_and_argument(wanted, row.named_cause, error_of(after), after.payload)
+                is_wanted = _matches_cause_and_argument(wanted, row.explicit_cause, error_of(after), after.payload)
                 if is_wanted and wanted.function in (None, after.function):
                     tasks.append(after)
             if len(rows) < size:
@@ -83,7 +83,7 @@ class ListRepository(Repository):
         tasks = self.tables.tasks
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
         payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
-        rows = numbers.add_columns(named_cause(self.tables), tasks.c.last_error, reason, payload)
+        rows = numbers.add_columns(explicit_cause(self.tables), tasks.c.last_error, reason, payload)
         rows = rows.order_by(tasks.c.number.desc()).limit(COUNTED_PAGE)
         page: Any = self.execute(rows).all()
         while page:
@@ -160,7 +160,7 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
             condition = _has_in_error(tables, value)
         case "cause":
             parts = [""] if value == NO_MESSAGE else value.split(AT)
-            condition = (named_cause(tables) == value) | sa.and_(*(_has_in_error(tables, part) for part in parts))
+            condition = (explicit_cause(tables) == value) | sa.and_(*(_has_in_error(tables, part) for part in parts))
         case "text":
             in_name = "".join(map(_in_any_case, value.removesuffix("()") or value))
             condition = _condition(tables, "search", value) | _has_in_error(tables, value)
@@ -194,7 +194,7 @@ def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
     return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
 
 
-def named_cause(tables: Tables) -> sa.ColumnElement[Any]:
+def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
     """Select the failure cause that the worker reported for the last attempt of a pending or failed task, or NULL."""
     tasks = tables.tasks
     journal = tables.journal.alias("causes")
@@ -214,7 +214,7 @@ def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[An
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
-    calls = sa.select(named_cause(tables), stored_reason(tables))
+    calls = sa.select(explicit_cause(tables), stored_reason(tables))
     calls = calls.join_from(steps, inbox, inbox.c.task_id == steps.c.called).join(
         tasks, tasks.c.number == inbox.c.number
     )
@@ -227,7 +227,7 @@ def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.Column
 
     It is only a substring test, so confirm each match with `has_argument`.
     """
-    part = stored_part(wanted)
+    part = search_substring(wanted)
     contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]
     return contains[0] & sa.or_(*contains[1:])
 

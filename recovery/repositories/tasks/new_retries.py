@@ -78,7 +78,7 @@ class NewRetryRepository(Repository):
         JournalEntryRepository(self.unit).add_actions(RETRY, rows, retry.by, reason)
         MessageRepository(self.unit).receive(list(messages.values()))
         if renewed := [messages[row.number].task_id for row in rows if row.state == states.HOP_LIMIT]:
-            JournalEntryRepository(self.unit).add_budgets(self.lookups.stored_batch(renewed).values())
+            JournalEntryRepository(self.unit).reset_chain_limits(self.lookups.stored_batch(renewed).values())
         continued = [plans[row.task_id] for row in rows if not plans[row.task_id].from_start]
         if continued:
             self._copy_checkpoints({plan.task.number: messages[plan.task.number].task_id for plan in continued})

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from recovery.errors import InvalidEnvelope
 from recovery.model import states
 from recovery.model.messages import Approval, Claim
-from recovery.model.workflows.approvals import YES, Decision, Guard
+from recovery.model.workflows.approvals import YES, ApprovalRequirement, Decision
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, JournalEntryRepository, Kind, comment_of
 from recovery.repositories.rows import StoredTaskRow, TaskRow
@@ -41,7 +41,7 @@ class ApprovalRepository(Repository):
         self.lookups = LookupRepository(unit)
         self.questions = ApprovalQuestionRepository(unit)
 
-    def decide(self, claim: Claim, guard: Guard) -> Decision:
+    def decide(self, claim: Claim, guard: ApprovalRequirement) -> Decision:
         """Decide whether a claimed task may run. Raises Fenced if the claim can no longer be resumed.
 
         If the task has a valid approval, the decision contains it. Otherwise this asks for approval, or ends the task
@@ -97,7 +97,7 @@ class ApprovalRepository(Repository):
     def _is_from_before_restore(self, asked: Asked) -> bool:
         return asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0)
 
-    def _invalidity_remark(self, asked: Asked, guard: Guard, now: float) -> str | None:
+    def _invalidity_remark(self, asked: Asked, guard: ApprovalRequirement, now: float) -> str | None:
         """Return a sentence that explains to the approver why an approval is no longer valid, or None if it is."""
         question = asked.question
         if self._is_from_before_restore(asked):
@@ -112,7 +112,7 @@ class ApprovalRepository(Repository):
         has_run = self.questions.has_had_worker(row.number)
         return ["A worker has had the task before, so it may have had a part of its effect."] if has_run else []
 
-    def _ask(self, claim: Claim, guard: Guard, remarks: list[str]) -> Decision:
+    def _ask(self, claim: Claim, guard: ApprovalRequirement, remarks: list[str]) -> Decision:
         task = self._running_task(claim)
         try:
             state = self.questions.ask(task, str(self.settings.principal), guard.person, remarks)

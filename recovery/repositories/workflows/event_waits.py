@@ -17,7 +17,7 @@ from recovery.model.inputs.messages import NewMessage
 from recovery.model.workflows.events import arrival, awaited_ids
 from recovery.repositories.base import Repository, among_parameter, is_among
 from recovery.repositories.keys import SEPARATOR, KeyRepository
-from recovery.repositories.lines import Start
+from recovery.repositories.lines import InitialState
 from recovery.repositories.rows import NumberedRow
 
 
@@ -44,7 +44,7 @@ class EventWaitRepository(Repository):
         keys = KeyRepository(self.unit)
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
-    def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> Start:
+    def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:
         """Return the initial state of a new wait.
 
         If any of its events was already emitted, the wait is done, with the earliest event as its result. Otherwise it
@@ -54,12 +54,12 @@ class EventWaitRepository(Repository):
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
         if events := self.fetch(EventRow, stored, **among_parameter("task_ids", event_ids)):
             first = min(events, key=lambda event: event.number)
-            return Start(states.DONE, result=arrival(first.title, first.payload))
+            return InitialState(states.DONE, result=arrival(first.title, first.payload))
         row = {"task_id": wait.task_id, "number": number}
         # Rows may already exist if an earlier release purged a wait with the same id, but left its rows behind.
         insert = self.backend.insert_new(self.tables.event_waits, "event_id", "task_id")
         self.execute(insert.values([row | {"event_id": event_id} for event_id in event_ids]))
-        return Start(states.BLOCKED)
+        return InitialState(states.BLOCKED)
 
     def take(self, event_id: str) -> Sequence[str]:
         """Unregister all waits for a locked event, and return their task ids. Some of the waits may have ended."""

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.encoding.canonical import canonical_json, content_hash
 from recovery.model.inputs.messages import first_task_id, make_child
-from recovery.model.workflows.new_steps import StepRefused, check_call_count, limit_reached, placed
+from recovery.model.workflows.new_steps import StepRefused, check_call_count, limit_reached, with_step_ids
 from recovery.model.workflows.steps import FIRST_STEP, NAMED, NewStep, Note, StepKind, StepNote
 from recovery.repositories.base import Repository
 from recovery.repositories.entries import TASK, JournalEntryRepository, Kind
@@ -90,7 +90,7 @@ class SuspensionRepository(Repository):
             return step
         suffix = "" if restore is None else f":{restore}"
         for prefix in self._id_prefixes(row, step):
-            messages = [placed(call, f"{prefix}:{item}{suffix}") for item, call in enumerate(step.messages)]
+            messages = [with_step_ids(call, f"{prefix}:{item}{suffix}") for item, call in enumerate(step.messages)]
             if step.name is None or self.lookups.stored(messages[0].task_id) is None:
                 break
         return replace(step, messages=messages)

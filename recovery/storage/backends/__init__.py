@@ -60,7 +60,7 @@ __all__ = [
     "is_prepared",
     "is_url_of",
     "lend_credentials",
-    "needs_code_of",
+    "needs_application_credentials",
     "open_async_engine",
     "open_engine",
     "original",
@@ -139,7 +139,7 @@ def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
         backend_of(engine).check_tls(parse_url(url), engine)
 
 
-def needs_code_of(engine: sa.Engine, url: str | sa.URL) -> bool:
+def needs_application_credentials(engine: sa.Engine, url: str | sa.URL) -> bool:
     """Return whether connecting to `url` requires credentials that application code supplies to `engine`.
 
     This can be true only if the URL has the same server, database and user as the engine.

@@ -65,7 +65,7 @@ _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]]
 """The cache of compiled forms for each executed statement, keyed by parameter style and parameter names."""
 
 
-def built_once(statement: sa.Executable) -> sa.Executable:
+def mark_reusable(statement: sa.Executable) -> sa.Executable:
     """Mark a statement as reusable, so that it is compiled and cached on its first execution instead of its second.
 
     This saves SQLAlchemy from compiling it as well.

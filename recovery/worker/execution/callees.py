@@ -11,7 +11,7 @@ from recovery.app import Route
 from recovery.errors import Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of
 from recovery.model.messages import Claim, Duration, as_seconds
-from recovery.model.workflows.approvals import Guard
+from recovery.model.workflows.approvals import ApprovalRequirement
 
 
 class Callee:
@@ -25,7 +25,11 @@ class Callee:
 
     def __init__(self, route: Route, timeout_seconds: Duration | None) -> None:
         self.new_session = None if isinstance(route.session, bool) else route.session
-        self.guard = None if route.approval is None else Guard(route.approval, as_seconds(route.approval_valid_seconds))
+        self.guard = (
+            None
+            if route.approval is None
+            else ApprovalRequirement(route.approval, as_seconds(route.approval_valid_seconds))
+        )
         self.handler = route.handler
         self.backoff = route.backoff
         self.permanent = route.permanent

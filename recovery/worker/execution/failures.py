@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from recovery import handlers
 from recovery.errors import RecoveryError
 from recovery.model import states
-from recovery.model.exchange import Action, Unaffordable, Update
+from recovery.model.exchange import Action, OverBudgetTask, Update
 from recovery.model.messages import Claim
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
@@ -101,7 +101,7 @@ class Failures:
         """
         self._late.append(Failure(error, _with_message(self._queue, claim)))
 
-    def add_unaffordable(self, tasks: Sequence[Unaffordable], owner: str) -> None:
+    def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
         """Queue a call of the failure hooks for each task that failed because its request had spent its budget."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)

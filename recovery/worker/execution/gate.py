@@ -14,7 +14,7 @@ from recovery.model import states
 from recovery.model.exchange import LOCKED, Action, Exchange, Update, Updated
 from recovery.model.frozen import set_fields
 from recovery.model.messages import Duration
-from recovery.model.workflows.approvals import Guard
+from recovery.model.workflows.approvals import ApprovalRequirement
 from recovery.queue import Queue
 from recovery.worker import endings
 from recovery.worker.execution.attempt import POLL_SECONDS, Attempt, Ending, Kind
@@ -128,7 +128,7 @@ def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
     return None
 
 
-def _ending_without_approval(queue: Queue, attempt: Attempt, guard: Guard) -> Ending | None:
+def _ending_without_approval(queue: Queue, attempt: Attempt, guard: ApprovalRequirement) -> Ending | None:
     """Check whether the task is approved, and return the attempt's ending if it is not.
 
     If it is approved, set `approval` on the claim and return None.

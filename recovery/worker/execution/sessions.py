@@ -25,7 +25,7 @@ from recovery.queue import Queue, database_runtime
 from recovery.queue.joining import is_async, is_same_database
 from recovery.queue.methods import finish_before_commit, resume_to_finish
 from recovery.queue.places import is_same_place
-from recovery.repositories.short_paths import End
+from recovery.repositories.short_paths import Completion
 from recovery.storage import sqlalchemy_internals
 from recovery.storage.backends import backend_of
 from recovery.storage.sessions import is_instance
@@ -113,7 +113,7 @@ class Sessions:
             try:
                 guard = self._prepared(session, attempt)
                 joined = TaskSession(attempt.callee.name, self._queue, guard, is_async=False)
-                turn = joined.thread_turn
+                turn = joined.thread_lock
                 with joined.joined_by_sends(), guard:
                     result = function(session)
                     with turn:
@@ -132,7 +132,7 @@ class Sessions:
             try:
                 guard = await session.run_sync(self._prepared, attempt)
                 joined = TaskSession(attempt.callee.name, self._queue, guard, is_async=True)
-                turn = joined.task_turn
+                turn = joined.task_lock
                 with joined.joined_by_sends(), guard:
                     result = function(session)
                     result = await result if inspect.isawaitable(result) else result
@@ -238,7 +238,7 @@ class Sessions:
             task = methods.task(claim.task_id)
             if task is not None and (task.state, task.owner, task.fence) == (states.DONE, claim.owner, claim.fence):
                 return
-        if not then and finish_before_commit(methods, End(claim, result_json, attempt.number)):
+        if not then and finish_before_commit(methods, Completion(claim, result_json, attempt.number)):
             return
         result = json.loads(result_json)
         try:

@@ -19,7 +19,7 @@ from recovery.model.encoding.display import one_line
 from recovery.model.messages import Claim
 from recovery.model.states import FAILED, WORKER_STOPPED
 from recovery.queue import Queue
-from recovery.storage.log import lasting_logger
+from recovery.storage.log import always_enabled_logger
 from recovery.storage.watcher import WakeDelay
 from recovery.worker.execution.attempt import Attempt, Kind, Outcome, Stuck
 from recovery.worker.execution.callees import Callee
@@ -37,7 +37,7 @@ OUTCOME_LINE: Final = "Task %s of %s is %s after attempt %d%s"
 LOGGED_FIELDS: Final = (*TASK_FIELDS, "state", "error", "ran_seconds")
 FAILURES: Final = (Kind.FAILED, Kind.PERMANENT, Kind.LOST)
 
-task_logger: Final = lasting_logger("recovery.tasks")
+task_logger: Final = always_enabled_logger("recovery.tasks")
 task_logger.addHandler(logging.NullHandler())  # Discard the records unless the application configures logging.
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from recovery import Queue, migrate
 from recovery.cli.options import database_options
-from recovery.cli.up.file import enter_team
+from recovery.cli.up.file import load_team_and_chdir
 from recovery.cli.up.running import run_team
 from recovery.model.suggestions import suggested
 
@@ -60,8 +60,10 @@ def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitS
         migrate(url)
     with Queue.open(url, table_prefix=table_prefix, principal=PERSON) as queue:
         queue.send("plan", {"prompt": "Add coupons to the shop"}, message_id=f"add-coupons-{secrets.token_hex(2)}")
-    stack.enter_context(chdir("."))  # Restore the working directory afterwards, because `enter_team` changes it.
-    team = enter_team(str(file), {"url": url, "table-prefix": table_prefix, "port": port or free_port()})
+    stack.enter_context(
+        chdir(".")
+    )  # Restore the working directory afterwards, because `load_team_and_chdir` changes it.
+    team = load_team_and_chdir(str(file), {"url": url, "table-prefix": table_prefix, "port": port or free_port()})
     questions = suggested("questions", **database_options(team.url, table_prefix))
     print(INTRODUCTION.format(file=file, questions=questions), flush=True)
     return run_team(team, PERSON)

@@ -24,7 +24,7 @@ from recovery.cli.options import (
     in_schema,
     note_local_file,
 )
-from recovery.cli.up.file import enter_team
+from recovery.cli.up.file import load_team_and_chdir
 from recovery.cli.up.members import Member, Members
 from recovery.cli.up.running import run_team
 from recovery.errors import Misconfigured
@@ -78,7 +78,7 @@ def _run_file(context: Any, file: str, *others: str) -> int:
         for name, value in context.params.items()
         if context.get_parameter_source(name).name == "COMMANDLINE"
     }
-    return run_team(enter_team(file, typed), user_name())
+    return run_team(load_team_and_chdir(file, typed), user_name())
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:

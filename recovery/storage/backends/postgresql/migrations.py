@@ -144,7 +144,7 @@ def lock_tables(names: Sequence[str]) -> str:
     return LOCK_TABLES.format(tables=tables, wait_seconds=f"{WAIT_SECONDS:g}", would_deadlock=WOULD_DEADLOCK)
 
 
-def repair_of_split(connection: sa.Connection, tables: Tables) -> str | None:
+def sql_to_move_misplaced_tables(connection: sa.Connection, tables: Tables) -> str | None:
     """Return the SQL that moves misplaced tables into the queue's schema, or None if no table is misplaced.
 
     An earlier release could create some of the tables in a different schema.

@@ -46,11 +46,11 @@ def check_place(path: str) -> None:
         raise Misconfigured(
             f"The database file is on a network file system ({system}), where SQLite can lose data. {REMEDY}"
         )
-    if doubt := doubt_about(path):
+    if doubt := corruption_warning(path):
         warn_once(f"{doubt} {REMEDY}")
 
 
-def doubt_about(path: str) -> str | None:
+def corruption_warning(path: str) -> str | None:
     """Return a warning if the file is on a shared folder or FUSE mount that could corrupt it, and otherwise None."""
     _, system = mount_of(os.path.realpath(path))
     if system in SHARED_FOLDERS or (system.partition(".")[0] == "fuse" and system not in LOCAL_FUSE):
