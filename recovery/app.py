@@ -577,7 +577,7 @@ def _checked_times(
     if len(schedule_name(function.queue, function.name).encode()) > NAME_BYTES_MAX:
         bytes_max = NAME_BYTES_MAX - len(schedule_name("", ""))
         raise Misconfigured(
-            f"With cron, the names of {function.name} and its queue must have at most {bytes_max} bytes combined."
+            f"For a schedule, the names of {function.name} and its queue must have at most {bytes_max} bytes combined."
         )
     try:
         function.message()

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+import recovery
 from recovery import Queue, handlers
 from recovery.worker import Worker
 from tests.plugins.commands import wait_for
@@ -77,3 +78,13 @@ def test_8_20_a_long_traceback_keeps_its_end(queue):
     Worker(queue, lambda _: ping(200)).run(drain=True)
     (traceback,) = queue.explain(task_id).tracebacks
     assert (len(traceback.text), traceback.text[0], traceback.text[-10:]) == (8_000, "…", "TypeError\n")
+
+
+def test_8_20_a_module_whose_path_begins_like_ours_is_in_the_traceback(queue):
+    names = {}
+    source = "def export(payload):\n    raise KeyError"
+    exec(compile(source, f"{recovery.__path__[0]}_tasks.py", "exec"), names)
+    task_id = queue.send("default", {}, max_attempts=1).task_id
+    Worker(queue, names["export"]).run(drain=True)
+    (traceback,) = queue.explain(task_id).tracebacks
+    assert "recovery_tasks.py" in traceback.text

@@ -236,7 +236,8 @@ class Processes:
             self._stop()
         elif note and job.after_death is not None:
             after_death = job.after_death
-            name = signal.Signals(-code).name if code < 0 else f"exit code {code}"
+            # Most real-time signals have no name.
+            name = signal.Signals(-code).name if -code in tuple(signal.Signals) else f"exit code {code}"
             if (self._signal or self._refusal) and {-code, code - 128} & {signal.SIGKILL, *SIGNALS}:
                 name = ""
             self._start(None, lambda: after_death(note, name))
