@@ -41,6 +41,36 @@ def test_your_database_stays_as_it_was(database_url, tmp_path):
     assert (tmp_path / "timeline.png").exists()
 
 
+LOSES_A_TASK = """
+from benchmarks.torture import deletions
+from recovery.cli.app import main
+
+restore_deleted = deletions.restore_deleted
+
+
+def lose_a_task_first(tables):
+    prefix = tables.prefix
+    sent = f"SELECT number FROM {prefix}tasks JOIN {prefix}inbox USING (number) WHERE root IS NULL"
+    with tables.begin() as connection:
+        for (number,) in connection.exec_driver_sql(f"{sent} AND state = 'done' AND keep IS NULL LIMIT 5").all():
+            for name in reversed(deletions.COPIED):
+                connection.exec_driver_sql(f"DELETE FROM {prefix}{name} WHERE number = {number}")
+    return restore_deleted(tables)
+
+
+deletions.restore_deleted = lose_a_task_first
+main()
+"""
+
+
+@pytest.mark.torture
+def test_a_task_that_was_deleted_without_keep_is_reported_as_lost():
+    command = [sys.executable, "-c", LOSES_A_TASK, "torture", "--minutes=0.1", "--seed=1", "--json"]
+    ran = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
+    assert ran.returncode == 1, ran.stderr
+    assert json.loads(ran.stdout)["lost"] > 0
+
+
 @pytest.mark.torture
 def test_a_container_is_killed():
     """Nothing is lost by that."""
