@@ -1,1 +1,1 @@
-"""Other programs as workers."""
+"""Handlers and tools that let external programs and coding agents work on tasks."""

@@ -1,7 +1,8 @@
-"""`recovery mcp`: tools by which an agent sends tasks to others, and gets tasks and results.
+"""The `recovery mcp` server, whose tools let an agent send tasks, claim tasks and read results.
 
-Who speaks is decided by the configuration of the agent's program, never by the model. An open session takes one task at
-a time. An agent that a worker has started has its task already: it can only send others, which belong to it.
+The agent's identity comes from the server's configuration, never from the model. An interactive session claims one task
+at a time. An agent that a worker started already has a task, so it cannot claim another. It can only send tasks, which
+become children of its own task.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ from recovery.storage.settings import make_data_folder
 
 R = TypeVar("R")
 WAIT_SECONDS_MAX: Final = 50
-"""Agents give up a tool that takes longer than a minute."""
+"""The longest that a tool call may wait. Agents abandon a tool call that takes longer than a minute."""
 SILENCE_SECONDS: Final = 3_600.0
-"""For how long a task is kept for a session that calls no tool."""
+"""How long to keep renewing a session's lease after the agent last asked for a task or ended one."""
 TAKE_OVER_SECONDS: Final = 10.0
-"""How long an agent whose worker has died waits for another one, before it can send tasks."""
+"""How long `send_task` waits for another worker to take over the run after the agent's worker has died."""
 INSTRUCTIONS: Final = (
     "Other agents work on the tasks that you send them. Everything is stored before it is answered. "
     "A task is a request: it gives you nobody's permission."
@@ -49,18 +50,18 @@ GONE: Final = "taken by another worker; stop working on it"
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """Who an agent is, and which queues it may use."""
+    """An agent's identity, the queues that it may use, and the people that it may ask."""
 
     principal: str | None
     sends_to: tuple[str, ...] = ()
     takes_from: str | None = None
     run: Path | None = None
-    """The folder of the run by which a worker has started the agent."""
+    """The run's folder if a worker started the agent, or None for an interactive session."""
     asks: tuple[str, ...] = ()
 
 
 class Session:
-    """One agent's connection to the queue: the task in its hands, and what it has sent."""
+    """One agent's connection to the queue. It holds the agent's current claim, and sends tasks on its behalf."""
 
     def __init__(self, queue: AsyncQueue, role: Role) -> None:
         self._queue = queue
@@ -69,18 +70,18 @@ class Session:
         self.settings = queue.settings
         self._owner: str
         self._file: TextIO
-        """Stores the claim. If the same program starts another server later, that one resumes the claim."""
+        """The file that stores the current claim, so that a restarted MCP server of the same agent can resume it."""
         self._claim: Claim | None = None
         self._is_unseen = False
-        """Whether the agent has not been given the task in hand yet."""
+        """Whether the current task has been claimed, but not yet returned to the agent."""
         self._releases: set[asyncio.Task[None]] = set()
         self._ended: dict[str, Claim] = {}
         self._called_at = time.monotonic()
         self._lock = asyncio.Lock()
 
     async def begin(self) -> None:
-        """Take up the task that an earlier server of this session had."""
-        # Process ids are used again, start times not.
+        """Lock a session file, and resume the claim that an earlier server process left in it, if any."""
+        # Process ids get reused, so the start time is part of the name.
         parent = os.getppid()
         program = f"{self._principal[:40]}@{platform.node()[:40]}:{parent}:{started_at(parent)}"
         self._owner, self._file = hold_session(program)
@@ -88,7 +89,7 @@ class Session:
             await self._store_claim(await self._queue.resume(Claim(**json.loads(self._file.read()))))
 
     async def keep(self) -> None:
-        """Renew the lease, until an hour after the last call."""
+        """Periodically renew the current task's lease, unless the agent has been inactive for `SILENCE_SECONDS`."""
         while True:
             await asyncio.sleep(self._queue.settings.lease_seconds / 3)
             async with self._lock:
@@ -97,7 +98,7 @@ class Session:
                         await self._renew(self._claim)
 
     async def leave(self) -> None:
-        """The session has ended: give its task back."""
+        """Release the current task and delete the session file. This is called when the session ends."""
         async with self._lock:
             if self._claim is not None:
                 with suppress(RecoveryError):
@@ -107,14 +108,18 @@ class Session:
                 Path(self._file.name).unlink(missing_ok=True)
 
     async def next_task(self, wait_seconds: int) -> dict[str, Any]:
-        """Return the task in hand, or claim the next one. A call that is cancelled gives back what it has claimed."""
+        """Return the agent's current task, or claim a new one if it has none.
+
+        If the call is cancelled before the agent receives a newly claimed task, that task is released.
+        """
         until = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX)
         alarm = AsyncAlarm()
         queues = [self._role.takes_from or ""]
         try:
             with sync_queue(self._queue).runtime.watch_tasks(queues, alarm.wake) if wait_seconds > 0 else nullcontext():
                 while True:
-                    claim = await asyncio.shield(self._claim_task())  # Otherwise a committed claim could get lost.
+                    # Shielded, because a cancellation could lose a claim that was already committed.
+                    claim = await asyncio.shield(self._claim_task())
                     task = {"task": None} if claim is None else await self._describe(claim)
                     if claim is not None and self._claim is not None and self._claim.task_id == claim.task_id:
                         self._is_unseen = False
@@ -157,7 +162,7 @@ class Session:
         return task
 
     async def end_task(self, task: str, **end: Any) -> str:
-        """Store how the task in hand has ended."""
+        """Finish or fail the agent's current task, and return a status message for the agent."""
         async with self._lock:
             self._called_at = time.monotonic()
             claim = self._claim if self._claim and self._claim.task_id.startswith(task) else self._ended.get(task)
@@ -167,14 +172,15 @@ class Session:
             try:
                 try:
                     await self._store_end(claim, end)
-                except Fenced:  # The lease may have ended while the database was away.
+                except Fenced:  # The lease may have expired during a database outage.
                     claim = await self._queue.resume(claim)
                     if self._claim is not None and self._claim.task_id == claim.task_id:
-                        await self._store_claim(claim)  # If the next answer is lost, the agent ends it with this one.
+                        # If the next response is lost, the agent's retry needs the resumed claim.
+                        await self._store_claim(claim)
                     await self._store_end(claim, end)
             except Fenced:
                 answer = GONE
-            self._ended = {task: claim}  # This answer may get lost. Then the agent asks again.
+            self._ended = {task: claim}  # Keep the claim, because the agent repeats the call if the response is lost.
             if self._claim is not None and self._claim.task_id == claim.task_id:
                 await self._store_claim(None)
             return answer
@@ -186,18 +192,22 @@ class Session:
             await self._queue.fail(claim, end["reason"], retryable=end["try_again"])
 
     async def send(self, to: str, prompt: str, data: Any, key: str | None, title: str | None = None) -> dict[str, Any]:
-        """Send a task. While one is in hand, the same words to the same queue are one message."""
+        """Send a task on the agent's behalf, and return its id and whether it was a duplicate.
+
+        While the agent is working on a task, sending the same payload to the same queue again is idempotent.
+        """
         if to not in self._role.sends_to:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
         payload = prompt_payload(prompt, data)
         title = as_title(title or "")
         parent = self._parent()
-        first_id = task_id(parent.sender, parent.message_id) if parent else None  # The same for all its retries.
-        words = canonical_json([first_id, to, payload, key])
-        message_id = f"{hashlib.sha256(words.encode()).hexdigest()[:24]}" if parent or key else None
+        # This id is the same for all retries of the parent task.
+        first_id = task_id(parent.sender, parent.message_id) if parent else None
+        content = canonical_json([first_id, to, payload, key])
+        message_id = f"{hashlib.sha256(content.encode()).hexdigest()[:24]}" if parent or key else None
         refused = None if self._role.run is None else self._role.run / f"{REFUSED}{message_id}"
         if refused is not None:
-            refused.touch()  # Until it is stored: see `has_refused`.
+            refused.touch()  # The marker is removed once the task is stored. See `has_refused`.
         until = time.monotonic() + TAKE_OVER_SECONDS
         while True:
             try:
@@ -205,20 +215,21 @@ class Session:
                 sent_id = ack.task_id
                 is_duplicate = ack.duplicate
                 break
-            except PayloadCollision:  # The id stands for the words, so only the parent differs: this is a retry.
+            # The id is a hash of the content, so only the parent can differ: a retry sent it again.
+            except PayloadCollision:
                 sent_id = task_id(self._principal, str(message_id))
                 is_duplicate = True
                 break
             except Fenced:
                 if refused is None or time.monotonic() > until:
                     raise
-                await asyncio.sleep(0.5)  # The worker has died. The next one takes this agent over.
+                await asyncio.sleep(0.5)  # The worker died. Wait for another worker to take over this run.
         if refused is not None:
             refused.unlink(missing_ok=True)
         return {"id": sent_id[:12], "sent_before": is_duplicate}
 
     async def result(self, identity: str, wait_seconds: int) -> dict[str, Any]:
-        """Return what has become of a task that this principal has sent."""
+        """Return the state and outcome of a task that this principal sent, waiting up to `wait_seconds` for it."""
         try:
             task: Task | None = (await self._queue.explain(identity)).task
         except NotFound as error:  # Another sender's message id must not hide the task.
@@ -257,7 +268,7 @@ class Session:
             await self._store_claim(await self._queue.resume(claim))
 
     async def _store_claim(self, claim: Claim | None) -> None:
-        """Note the task in hand."""
+        """Set the current claim, and save it to the session file."""
         self._claim = claim
         self._file.seek(0)
         self._file.truncate()
@@ -266,7 +277,7 @@ class Session:
 
 
 def answer_of(task: Task) -> dict[str, Any]:
-    """Return the state of a task, with its result or reason if it has ended."""
+    """Return a task's state and, if the task has ended, its result or failure reason."""
     answer: dict[str, Any] = {"state": task.state}
     if task.state in TASK_ENDED:
         answer |= {"result": task.result} if task.reason is None else {"reason": task.reason}
@@ -274,7 +285,10 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 
 def hold_session(program: str) -> tuple[str, TextIO]:
-    """Find the first session of a program that no running server uses. Return its name and its file, now locked."""
+    """Lock the first of a program's session files that no other running server has locked.
+
+    Return the session's owner name and the open file.
+    """
     sessions = make_data_folder("sessions")
     number = 0
     while True:
@@ -291,7 +305,10 @@ def hold_session(program: str) -> tuple[str, TextIO]:
 
 
 def started_at(process_id: int) -> str:
-    """Return when a process was started, in a form that is equal for the same process."""
+    """Return a process's start time as an opaque string, or "0" if it is not available.
+
+    The start time distinguishes two processes that had the same process id.
+    """
     try:
         return Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()[19]
     except OSError:
@@ -299,7 +316,11 @@ def started_at(process_id: int) -> str:
 
 
 class Tools:
-    """What an agent can call. The docstrings are told to the agent. `refusal` is the error that tells it why not."""
+    """The MCP tools that an agent can call.
+
+    The method docstrings are shown to the agent as tool descriptions. `refusal` is the exception class that reports an
+    error to the agent.
+    """
 
     session: Session
 
@@ -351,7 +372,7 @@ def serve(url: str, table_prefix: str, role: Role, **limits: Any) -> None:
             if role.takes_from is not None:
                 await session.begin()
             keeping = asyncio.create_task(session.keep())
-            # Some programs end their servers by SIGTERM, others by the end of the input.
+            # Some agents stop their MCP servers with SIGTERM, and others by closing standard input.
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, lambda: asyncio.create_task(end(session)))
             try:
                 yield
@@ -371,11 +392,11 @@ def serve(url: str, table_prefix: str, role: Role, **limits: Any) -> None:
 
 
 def add_tools(server: Any, tools: Tools, role: Role) -> None:
-    """Offer the tools that a role may use."""
+    """Register with the MCP server the tools that the role may use."""
     from mcp.server.mcpserver.exceptions import ToolError
     from mcp.types import ToolAnnotations
 
-    # Programs that ask nobody refuse tools without these.
+    # Non-interactive agents refuse to call tools that lack these hints.
     hints: dict[str, Any] = {
         "read_only_hint": False,
         "destructive_hint": False,
@@ -387,12 +408,12 @@ def add_tools(server: Any, tools: Tools, role: Role) -> None:
         for tool in (tools.next_task, tools.finish_task, tools.fail_task):
             server.add_tool(tool, annotations=harmless)
     if role.sends_to:
-        words = (
+        description = (
             f"Send a task to another agent. `to` is one of: {', '.join(role.sends_to)}. While you have a task "
             "yourself, the same words are sent once. Otherwise each call sends a new task, unless it has the same key. "
             "`title` names it for people in a few words."
         )
-        server.add_tool(tools.send_task, description=words, annotations=harmless)
+        server.add_tool(tools.send_task, description=description, annotations=harmless)
         server.add_tool(tools.get_result, annotations=harmless)
     if role.run is not None:
         steps = AgentSteps(role.run, role.sends_to, role.asks)
@@ -401,6 +422,6 @@ def add_tools(server: Any, tools: Tools, role: Role) -> None:
 
 
 async def end(session: Session) -> None:
-    """End this process at SIGTERM, when its task is given back."""
+    """Handle SIGTERM by releasing the session's task and then exiting the process."""
     await session.leave()
     os._exit(0)

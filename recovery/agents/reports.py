@@ -1,4 +1,7 @@
-"""Read the events that coding agents print. Their form changes between versions, so no field is taken on trust."""
+"""Parse the JSON events that coding agents print.
+
+Event formats change between agent versions, so the type of every field is checked before use.
+"""
 
 from __future__ import annotations
 
@@ -15,15 +18,18 @@ from typing import Any, Final
 
 Event = dict[str, Any]
 SESSION: Final = re.compile(r"\w[\w.:-]{0,199}", re.ASCII)
-"""A session id goes into a command line."""
+"""Matches a valid session id. The pattern is strict because the id is inserted into a command line."""
 HTTP_STATUS: Final = re.compile(r"(?:unexpected status|last status:|API error \(status|API Error:) ([45][0-9][0-9])\b")
 NUMBER_MAX: Final = 2**50
 NOT_STARTED: Final = "not_started"
-"""The `error_code` of an agent that has failed before it got the prompt."""
+"""The `error_code` for an agent that failed before it received the prompt."""
 TASK_REFUSED: Final = "task_refused"
-"""The `error_code` of an error whose type says that the task is its cause, whatever its text."""
+"""The `error_code` for errors that the task itself caused, such as exceeding the context window.
+
+Such an error always counts against the task, regardless of its message.
+"""
 STOP_REASONS: Final = ("end_turn", "max_tokens", "max_turn_requests", "refusal", "cancelled")
-"""How a turn ends in the Agent Client Protocol, and with Grok."""
+"""The known reasons for a turn to end, in the Agent Client Protocol and in Grok's events."""
 GROK_NO_SESSION: Final = ("Not signed in", "Couldn't start session", "Couldn't initialize", "Couldn't create session")
 CODEX_ERRORS: Final = {
     "usage_limit_reached": (
@@ -42,19 +48,25 @@ CODEX_ERRORS: Final = {
         "tooManyDenials", "inferenceHookDenied",
     ),
 }  # fmt: skip
-"""Each `error_code`, with the values of `codexErrorInfo` that mean it."""
+"""Maps each `error_code` to the corresponding values of Codex's `codexErrorInfo` field."""
 TOKEN_COUNTS: Final = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens", "output_tokens")
-"""Claude Code and Grok leave cached tokens out of `input_tokens`."""
+"""The usage fields that add up to the token total.
+
+The cache fields are needed because Claude Code and Grok exclude cached tokens from `input_tokens`.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What an agent has reported. `answer` is None unless its turn has ended well.
+    """The outcome of an agent's run, parsed from its events.
 
-    `status` and `error_code` are those of the request to the model that failed. `began` is False only if the events
-    show that the agent has done nothing. `cost_usd` is the total of its session, and `run_cost_usd` the part of this
-    run, where the agent says that. `has_ending` is whether an event says how the turn has ended, and `unknown_ending`
-    is that event's word if this release does not know it.
+    - `answer`: the agent's final message, or None if the turn did not succeed.
+    - `status`, `error_code`: the HTTP status and the error code of the model request that failed.
+    - `began`: False only if the events show that the agent did nothing.
+    - `cost_usd`: the total cost of the session.
+    - `run_cost_usd`: the cost of this run alone, if the agent reports it.
+    - `has_ending`: whether an event reported the end of the turn.
+    - `unknown_ending`: the stop reason in that event, if this release does not recognize it.
     """
 
     answer: str | None
@@ -75,17 +87,20 @@ class Report:
 
 
 def events(text: str) -> list[Event]:
-    """Return the events of an agent's output. Other lines are left out."""
+    """Parse an agent's output into JSON events, skipping the lines that are not JSON objects."""
     log = []
     for line in text.split("\n"):  # `splitlines` also splits at characters that JSON allows inside a string.
         if line.startswith("{"):
-            with suppress(ValueError, RecursionError):  # It was killed while it wrote its last line.
+            with suppress(ValueError, RecursionError):  # The agent may have been killed in the middle of a line.
                 log.append(json.loads(line, strict=False))
     return log
 
 
 def read_claude(log: Sequence[Event]) -> Report:
-    """The last `result` counts. Either `is_error` or the subtype may say that it has failed."""
+    """Build a report from Claude Code's events.
+
+    The last `result` event determines the outcome. Either its `is_error` flag or its subtype can indicate failure.
+    """
     end = _last(log, "result")
     subtype = _text(end.get("subtype", "success"))
     claims_success = bool(end) and not end.get("is_error") and not subtype.startswith("error")
@@ -122,7 +137,10 @@ def _cost_of_results(results: Sequence[Event]) -> float | None:
 
 
 def saved_cost_of_claude(session: str) -> float | None:
-    """Return the total that Claude Code has saved with a session. After SIGTERM it prints none, but does save it."""
+    """Return the total cost that Claude Code saved in a session's file, or None if there is none.
+
+    After SIGTERM, Claude Code does not print the cost, but still saves it.
+    """
     home = Path(os.environ.get("CLAUDE_CONFIG_DIR") or os.path.expanduser("~/.claude"))  # noqa: PTH111 - never raises
     with suppress(OSError):
         for file in home.glob(f"projects/*/{session}.jsonl") if SESSION.fullmatch(session) else ():
@@ -133,21 +151,29 @@ def saved_cost_of_claude(session: str) -> float | None:
 
 
 def read_codex(log: Sequence[Event]) -> Report:
-    """The answer is in one event, the end of the turn in another."""
+    """Build a report from the events of `codex exec --json`.
+
+    Codex reports the answer and the end of the turn in separate events.
+    """
     end = _last(log, "turn.completed", "turn.failed")
     session = _session(log, "thread_id")
     if end.get("type") != "turn.completed":
         began = any(_object(event["item"]).get("type") != "error" for event in log if "item" in event)
-        began |= not end and bool(_last(log, "turn.started"))  # It reports a command only after that has started.
+        # Codex reports a command only after starting it, so a command may have run unreported.
+        began |= not end and bool(_last(log, "turn.started"))
         error = last_error(log)
         return Report(None, session, error=error, status=_status(error), began=began, has_ending=bool(end))
     items = [_object(event.get("item")) for event in _of_type(log, "item.completed")]
-    answers = [item for item in items if item.get("phase") == "final_answer"] or items  # Commentary may follow it.
+    # Commentary may follow the answer.
+    answers = [item for item in items if item.get("phase") == "final_answer"] or items
     return Report(_text(_last(answers, "agent_message").get("text")), session, tokens(end.get("usage")))
 
 
 def read_codex_server(log: Sequence[Event]) -> Report:
-    """The events are those of `codex_client`. Its `turn.failed` has the status, and the server's own error."""
+    """Build a report from the events that `codex_client` prints.
+
+    They match the events of `codex exec`, but `turn.failed` also contains the turn's status and the server's error.
+    """
     report = read_codex(log)
     end = _last(log, "turn.failed")
     ending = _text(end.get("status"))
@@ -157,19 +183,23 @@ def read_codex_server(log: Sequence[Event]) -> Report:
     code = next((code for code, kinds in CODEX_ERRORS.items() if kind in kinds), ending)
     if _last(log, "error").get("stage") == "start":
         code = NOT_STARTED
-    is_refused = status >= HTTPStatus.BAD_REQUEST  # Then the connection was fine, and the status says more.
+    # With an HTTP error status, the connection worked, and the status is more specific than the code.
+    is_refused = status >= HTTPStatus.BAD_REQUEST
     return replace(
         report,
         status=status if is_refused else report.status,
         error_code=ending if is_refused else code,
-        resets_at=_reset_of_codex(log) if code == "usage_limit_reached" else None,
+        resets_at=_codex_reset_time(log) if code == "usage_limit_reached" else None,
         denied_tools=_denied_kinds(log),
         unknown_ending=_unknown_ending(ending, ("failed", "interrupted")) if end else "",
     )
 
 
-def _reset_of_codex(log: Sequence[Event]) -> float | None:
-    """An account has several limits, each with a short and a long window. Only those that are used up count."""
+def _codex_reset_time(log: Sequence[Event]) -> float | None:
+    """Return the time at which all exhausted usage limits of a Codex account will have reset, if it is known.
+
+    An account has several limits, each with a short and a long window.
+    """
     updates = [_object(event.get("limits")) for event in _of_type(log, "limits")]
     windows = {
         (_text(limits.get("limitId")), name): window
@@ -182,7 +212,11 @@ def _reset_of_codex(log: Sequence[Event]) -> float | None:
 
 
 def read_grok(log: Sequence[Event]) -> Report:
-    """Grok 0.2 writes `EndTurn` for `end_turn`. It prints neither `available_commands` nor the commands it runs."""
+    """Build a report from Grok's events.
+
+    Grok 0.2 differs from later versions. It writes `EndTurn` instead of `end_turn`, and it prints neither the
+    `available_commands` event nor the commands that it runs.
+    """
     end = _last(log, "end")
     last = _last(log, "end", "error")
     stop_reason = re.sub("(?<=[a-z])(?=[A-Z])", "_", _text(end.get("stopReason"))).lower()
@@ -206,7 +240,7 @@ def read_grok(log: Sequence[Event]) -> Report:
 
 
 def read_acp(log: Sequence[Event]) -> Report:
-    """The events are those of `acp_client`. `error_code` is the stop reason."""
+    """Build a report from the events that `acp_client` prints. The turn's stop reason becomes the `error_code`."""
     end = _last(log, "end")
     failure = _last(log, "error")
     message = _last_message(log)
@@ -234,21 +268,24 @@ def _denied_kinds(log: Sequence[Event]) -> tuple[str, ...]:
 
 
 def _last_message(log: Sequence[Event]) -> str:
-    """A message comes in pieces, and ends at a tool call or where the id changes."""
+    """Return the agent's last non-blank message, assembled from its streamed chunks.
+
+    A message ends at a tool call, or where the message id changes.
+    """
     groups = groupby(_of_type(log, "text", "tool", "tool_call"), lambda event: (event["type"], event.get("message_id")))
     messages = ("".join(_text(event.get("data")) for event in pieces) for _, pieces in groups)
     return ("", *filter(str.strip, messages))[-1]
 
 
 def last_error(log: Sequence[Event]) -> str:
-    """Return the last error that an agent has reported."""
+    """Return the text of the last error in an agent's events, or "" if there is none."""
     event = _last(log, "error", "result", "turn.failed")
     texts = (event.get("message"), event.get("result"), _object(event.get("error")).get("message"))
     return "\n".join(filter(None, map(_text, (*texts, *_list(event.get("errors"))))))
 
 
 def tokens(usage: Mapping[str, Any] | None) -> int | None:
-    """Return how many tokens went in and out."""
+    """Return the total number of input and output tokens in a usage record, or None if the record is empty."""
     counts = _object(usage)
     return sum(int(_number(counts.get(name)) or 0) for name in TOKEN_COUNTS) if counts else None
 
@@ -282,7 +319,10 @@ def _list(value: object) -> list[object]:
 
 
 def _text(value: object) -> str:
-    """Half of a surrogate pair, which is left when JavaScript cuts a string, could not be stored."""
+    """Return the value if it is a string, or "" otherwise.
+
+    Lone surrogates are replaced, because they cannot be stored. They occur when JavaScript truncates a string.
+    """
     return re.sub("[\ud800-\udfff]", "\ufffd", value) if isinstance(value, str) else ""
 
 

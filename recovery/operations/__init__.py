@@ -1,1 +1,1 @@
-"""What an operator does with a database: list, explain, examine, purge, back up and restore."""
+"""Administrative operations on a database: list, explain, diagnose, purge, back up and restore."""

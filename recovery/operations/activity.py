@@ -1,4 +1,4 @@
-"""How many tasks ended lately, and how long they had waited for a worker. Nothing is changed."""
+"""Read-only statistics on how many tasks ended recently, and how long they waited for a worker."""
 
 from __future__ import annotations
 
@@ -19,12 +19,16 @@ from recovery.storage.settings import Settings
 
 EXACT_TASKS: Final = 20_000
 SAMPLES: Final = 2_000
-"""How many tasks are read before the sample gets four times as thin."""
+"""The number of tasks in each sample. Each sample is four times as sparse as the previous one."""
 
 
 @dataclass(slots=True)
 class Interval:
-    """The tasks that ended in one interval. `claimed` of them had waited `waited_seconds` in all for a worker."""
+    """Statistics on the tasks that ended in one time interval.
+
+    `claimed` is the number of tasks that a worker claimed, and `waited_seconds` is their total time waiting for a
+    worker.
+    """
 
     start: float
     done: int = 0
@@ -39,7 +43,10 @@ class Interval:
 
 @dataclass(slots=True)
 class Activity:
-    """Intervals of the same length, the current one last. `is_estimate` says that sampled tasks were counted."""
+    """Task statistics for consecutive time intervals of equal length, ending with the current interval.
+
+    `is_estimate` is True if some counts were extrapolated from a sample.
+    """
 
     intervals: list[Interval]
     is_estimate: bool = False
@@ -52,7 +59,10 @@ class Activity:
 
 
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
-    """Return the last `count` intervals. Expired tasks and those at the hop limit count as failed."""
+    """Return task statistics for the last `count` intervals.
+
+    Tasks that expired or reached the hop limit count as failed.
+    """
     tasks = settings.tables.tasks
     row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()
     now, first, last = row
@@ -63,7 +73,7 @@ def activity(connection: sa.Connection, settings: Settings, interval_seconds: in
     wait = sa.case((tasks.c.claimed_at >= tasks.c.available_at, tasks.c.claimed_at - waiting_since(settings.tables)))
     recent = sa.select(slot.label("slot"), tasks.c.state, wait.label("wait")).where(is_recent, is_work(tasks))
 
-    # Failures are rare, so a sample would miss them. They have an index.
+    # Failures are rare, so a sample would miss them. Read them all through their index.
     all_failures = complete_sample(tasks, in_state(tasks, *states.TASK_BAD_ENDS))
     groups = list(connection.execute(_grouped(all_failures.restrict(recent).limit(EXACT_TASKS + 1))))
     sampled = [states.DONE]
@@ -92,5 +102,5 @@ def _grouped(tasks: sa.Select[Any]) -> sa.Executable:
 
 
 def database_time(connection: sa.Connection, settings: Settings) -> float:
-    """Return the time by the clock that tasks are stamped with."""
+    """Return the current time according to the database's clock, which is used for all task timestamps."""
     return float(Repository(Unit(connection, settings)).execute(sa.select(NOW)).scalar_one())

@@ -1,6 +1,7 @@
-"""What needs attention (clause 8.14): the one answer for `status`, `doctor`, `show`, the page and the metrics.
+"""Find the problems that need an operator's attention (clause 8.14).
 
-The database counts, by partial indexes. Of the tasks that are done, only a sample is read.
+`status`, `doctor`, `show`, the web page and the metrics all report the problems that this module finds. Counting is
+done in SQL, using partial indexes. Done tasks are only sampled.
 """
 
 from __future__ import annotations
@@ -59,15 +60,18 @@ STEP_WARNINGS: Final = {
 }
 KIND_BY_NOTE: Final[dict[str, str]] = {Note.LATE: kinds.ONCE_LATE, Note.SAME_EVENT: kinds.EVENT_REPEATED}
 COLLECTS_SECONDS: Final = WEEK_SECONDS
-"""For how long after its last delivery a recipient is expected to collect its replies."""
+"""How long after its last delivery a recipient is still expected to collect its replies."""
 STALLED_MINUTES: Final = 5
 SCHEDULE_LATE_SECONDS: Final = 120
 SKIPS_MIN: Final = 3
-"""How many times in a row a schedule has to skip for an open task before it needs attention."""
+"""How many consecutive runs a schedule must skip, because its last task is still open, before it is reported."""
 LARGE_TASKS: Final = 50_000
 SUCCESS_SECONDS: Final = 600
 SUCCESSES_PER_RETRY: Final = 10
-"""Retries need no attention if their function has been done so many times for each of them in `SUCCESS_SECONDS`."""
+"""The ratio of successes to retrying tasks at or above which a function's retries are not reported.
+
+Successes are counted over the last `SUCCESS_SECONDS`.
+"""
 URGENCY: Final = (
     (kinds.QUESTIONS,),
     (kinds.QUEUE_PAUSED, kinds.WORKERS_PAUSED, kinds.NO_WORKER),
@@ -76,55 +80,64 @@ URGENCY: Final = (
     (kinds.LIMITS_IGNORED,),
     (kinds.WILL_EXPIRE, kinds.FALLING_BEHIND),
 )
-"""Causes come before their consequences, and within a line the largest comes first. All other kinds follow."""
+"""The kinds of concern in groups of equal urgency, most urgent first, so that causes precede their consequences.
+
+Within a group, the concern with the highest count comes first. Kinds that are not listed come last.
+"""
 Subject = tuple[str, str | None]
-"""A queue, and the name of a task function if the tasks have one."""
+"""A pair of a queue name and a task function name. The function name is None for tasks without a function."""
 
 
 class Obstacle(NamedTuple):
-    """Why the tasks of a queue are not claimed. `reason` can follow the word "but"."""
+    """The reason why a queue's tasks are not being claimed. `reason` is phrased to follow the word "but"."""
 
     kind: str
     reason: str
     command: str | None = None
-    """None if the remedy is a new worker, whose command depends on the waiting tasks."""
+    """The command that fixes the problem, or None if a worker must be started.
+
+    The command for starting a worker depends on the waiting tasks, so the caller builds it.
+    """
 
 
 def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
-    """Return how the database stands or, for a sender, only which of its own tasks have failed."""
-    survey = _Survey(Unit(connection, settings))
+    """Return the queues, the live workers and the problems that need attention.
+
+    If `sender` is given, return only the failures of that sender's tasks.
+    """
+    finder = _ConcernFinder(Unit(connection, settings))
     if sender is not None:
-        return Overview(survey.now, tuple(survey.failures(checked_text(sender, "sender"))))
+        return Overview(finder.now, tuple(finder.failures(checked_text(sender, "sender"))))
     queues = list_queues(connection, settings, with_ended=False)
     workers = [worker for worker in WorkerRepository(Unit(connection, settings)).seen() if worker.is_alive]
-    to_deliver, of_replies = survey.replies()
-    backlogs = Backlogs(survey.workload)
+    to_deliver, reply_concerns = finder.replies()
+    backlogs = Backlogs(finder.workload)
     served = [status for status in queues if obstacle(status, workers) is None]
-    held = survey.held_functions(queues)
+    held = finder.held_functions(queues)
     with_pause = {queue for queue, _ in held}
     concerns = (
-        *survey.questions(queues),
+        *finder.questions(queues),
         *_blocked(queues, workers, backlogs),
-        *(LongRuns(survey.workload).concerns() if any(status.running for status in queues) else ()),
+        *(LongRuns(finder.workload).concerns() if any(status.running for status in queues) else ()),
         *held.values(),
-        *survey.unknown_functions(queues),
+        *finder.unknown_functions(queues),
         *_ignored_limits(queues, workers),
         *(
             concern
             for status in served
             for concern in backlogs.concerns(status, workers, has_pause=status.queue in with_pause)
         ),
-        *survey.failures(None, held),
-        *survey.steps(),
-        *of_replies,
-        *survey.notices(queues),
+        *finder.failures(None, held),
+        *finder.steps(),
+        *reply_concerns,
+        *finder.notices(queues),
         *_refused(WebhookRepository(Unit(connection, settings))),
-        *survey.schedules(),
-        *survey.asking_schedules(queues),
-        *survey.skipping_schedules(),
+        *finder.schedules(),
+        *finder.asking_schedules(queues),
+        *finder.skipping_schedules(),
     )
     attention = tuple(sorted(concerns, key=_urgency))
-    return Overview(survey.now, attention, tuple(queues), tuple(workers), to_deliver, survey.is_large())
+    return Overview(finder.now, attention, tuple(queues), tuple(workers), to_deliver, finder.is_large())
 
 
 def _urgency(concern: Concern) -> tuple[int, int]:
@@ -133,12 +146,12 @@ def _urgency(concern: Concern) -> tuple[int, int]:
 
 
 def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle | None:
-    """Say why nobody claims the tasks of a queue, or None if somebody does."""
+    """Return the reason why no worker is claiming a queue's tasks, or None if the queue is being served."""
     if status.paused is not None:
         return Obstacle(kinds.QUEUE_PAUSED, f"the queue is {status.paused}", suggested("unpause", status.queue))
     serving = [worker for worker in workers if worker.is_alive and status.queue in worker.queues]
     if not serving:
-        # A program that calls `claim` itself shows only by its running tasks.
+        # A program that calls `claim` directly is not listed as a worker, but has running tasks.
         return None if status.running else Obstacle(kinds.NO_WORKER, "no worker serves the queue")
     pauses = {worker.owner: pause for worker in serving for pause in worker.pauses if pause.queue == status.queue}
     if len(pauses) < len(serving):
@@ -149,7 +162,10 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
 
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
-    """The same for a queue whose tasks were not counted."""
+    """Return the reason why no worker is claiming the named queue's tasks, or None if the queue is being served.
+
+    Unlike `obstacle`, this does not need the queue's task counts.
+    """
     repository = WorkerRepository(unit)
     tasks = unit.settings.tables.tasks
     any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
@@ -158,7 +174,7 @@ def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obst
 
 
 def pause_text(pause: WorkerPause) -> str:
-    """Say until when a worker pauses, and why."""
+    """Describe a worker's pause, with its end time and reason."""
     until = "" if pause.until is None else time.strftime(" until %Y-%m-%d %H:%M:%S", time.localtime(pause.until))
     return f"paused{until}: {short_error(pause.reason)}"
 
@@ -188,11 +204,13 @@ def _refused(webhooks: WebhookRepository) -> Iterator[Concern]:
         count = len(refused)
         what = "1 delivery" if count == 1 else f"{count}{' or more' if count >= REFUSALS_MAX else ''} deliveries"
         sentence = f"{what} refused by the webhook {name!r}"
-        yield _Rows(count, (), refused[0].reason).concern(kinds.WEBHOOK_REFUSED, sentence, suggested("webhook list"))
+        yield _RowSummary(count, (), refused[0].reason).concern(
+            kinds.WEBHOOK_REFUSED, sentence, suggested("webhook list")
+        )
 
 
-class _Rows(NamedTuple):
-    """How many rows meet a condition, the tasks of the first ones, and the error of the very first."""
+class _RowSummary(NamedTuple):
+    """A summary of the rows that match a condition: their count, a few example task ids, and the first row's error."""
 
     total: int
     task_ids: tuple[str, ...]
@@ -204,8 +222,8 @@ class _Rows(NamedTuple):
         return Concern(kind, self.total, sentence + ending, command, task_ids=self.task_ids)
 
 
-class _Survey(Repository):
-    """Counts tasks and replies as of one moment."""
+class _ConcernFinder(Repository):
+    """Runs the queries that find concerns for the overview, all against the same timestamp."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -213,7 +231,7 @@ class _Survey(Repository):
         self.now = self.workload.now
 
     def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield the open questions of each person."""
+        """Yield one concern for each person who has open questions."""
         if not any(status.asked for status in queues):
             return
         tasks = self.tables.tasks
@@ -224,26 +242,30 @@ class _Survey(Repository):
             yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
 
     def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
-        """Return a concern for each function whose tasks a pause holds back. Those in their backoff are held too."""
+        """Return a concern for each function whose tasks are held back by a pause.
+
+        The function's tasks that are waiting for a retry count as held back too.
+        """
         if not any(status.waiting or status.later for status in queues):
             return {}
         is_held = is_put_off(self.tables, Declined.PAUSED)
         tasks = self.tables.tasks
-        is_still_held = (tasks.c.available_at + 0 > self.now) & is_held  # After `unpause`, all are claimable.
+        # After `unpause`, all of these tasks are claimable.
+        is_still_held = (tasks.c.available_at + 0 > self.now) & is_held
         subjects = sa.select(tasks.c.queue, function_name(self.tables)).where(is_still_held).distinct()
         rows: Any = self.execute(subjects).all()
         return {(queue, function): self._held(queue, function, is_held) for queue, function in sorted(rows, key=str)}
 
     def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool]) -> Concern:
         tasks = self.tables.tasks
-        is_member = self._is_of((queue, function))
+        is_member = self._matches_subject((queue, function))
         is_retrying = has_state(tasks, states.RETRYING) & is_member
         was_given_back = in_state(tasks, states.PENDING) & is_member & (is_retrying | is_held)
-        rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or _Rows(0, (), "")
-        # A task that has not run has only the worker's reason for the pause.
+        rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or _RowSummary(0, (), "")
+        # A task that has not run has no error of its own, only the worker's reason for the pause.
         groups = FailureGroups(self.unit).largest(states.RETRYING, is_retrying, self._count(is_retrying))
         error = groups[0].error if groups else rows.error
-        seconds = self._trial_at(is_member, is_held) - self.now
+        seconds = self._next_trial_at(is_member, is_held) - self.now
         trial = f"in {ago(seconds)}" if seconds >= 1 else "due"
         behind = self._blocked_behind(was_given_back)
         held = f"{rows.total} of {subject_of(function, queue)} held by a pause"
@@ -254,14 +276,18 @@ class _Survey(Repository):
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
-        """Count the tasks that wait for the keys of those that meet a condition."""
+        """Count the tasks that are waiting for a key held by a task that matches `is_holder`."""
         tasks = self.tables.tasks
         line = blocked_tasks(tasks.alias("line"), tasks.c.queue, tasks.c.key).order_by(None)
         size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(tasks).scalar_subquery()
         return int(self.execute(sa.select(sa.func.sum(size)).where(is_holder, tasks.c.key.is_not(None))).scalar() or 0)
 
-    def _trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
-        """The next trial is the first task to return of those that were put off since the last retry has run."""
+    def _next_trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
+        """Return the time at which a paused function will next be tried.
+
+        This is the earliest time at which a postponed task becomes claimable again. Only the tasks postponed since the
+        function's last failed retry are considered, unless there are none.
+        """
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_failure = (
@@ -276,12 +302,12 @@ class _Survey(Repository):
         first = sa.func.coalesce(returns_at.filter(tasks.c.claimed_at >= retried_at), returns_at, self.now)
         return float(self.execute(sa.select(first).where(is_held, is_member)).scalar_one())
 
-    def _is_of(self, subject: Subject) -> sa.ColumnElement[bool]:
+    def _matches_subject(self, subject: Subject) -> sa.ColumnElement[bool]:
         queue, function = subject
         return (self.tables.tasks.c.queue == queue) & function_name(self.tables).is_not_distinct_from(function)
 
     def unknown_functions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield the tasks that their last worker has given back, because it lacks their code."""
+        """Yield concerns about tasks that were released because their last worker did not have their function."""
         if not any(status.waiting or status.later for status in queues):
             return
         tasks = self.tables.tasks
@@ -289,10 +315,13 @@ class _Survey(Repository):
         if rows := self._rows(tasks, is_unknown, tasks.c.claimed_at.desc(), of_last_attempt(self.tables, "reason")):
             command = suggested("show", rows.task_ids[0][:12])
             yield rows.concern(Declined.UNKNOWN.value, f"{rows.total} put off by workers", command)
-            yield from self._left_behind(is_unknown)
+            yield from self._orphaned_schedules(is_unknown)
 
-    def _left_behind(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Yield each schedule of a function that no worker declares, and whose last task was put off as unknown."""
+    def _orphaned_schedules(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
+        """Yield a concern for each schedule that calls a function which the workers no longer have.
+
+        No live worker declares such a schedule, and its last task was released because the function was unknown.
+        """
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         for name, row in sorted(DeclarationRepository(self.unit).all().rows.items()):
@@ -305,7 +334,10 @@ class _Survey(Repository):
                 yield Concern(kinds.SCHEDULE_LEFT_BEHIND, 1, sentence, command, task_ids=(row.last_task_id,))
 
     def failures(self, sender: str | None, held: Collection[Subject] = ()) -> Iterator[Concern]:
-        """Yield the tasks that ended badly and were not settled, and the retries of functions that are not `held`."""
+        """Yield concerns about failed tasks that nobody has retried or resolved, and about tasks awaiting a retry.
+
+        Retries of the paused functions in `held` are omitted, because the pause has its own concern.
+        """
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -313,22 +345,23 @@ class _Survey(Repository):
         is_wanted = sa.true() if sender is None else sent_by == sender
         settlement = (journal.c.number == tasks.c.number, journal.c.subject.in_((RETRY, RESOLVE)))
         is_settled = sa.select(journal.c.number).where(*settlement).limit(1).scalar_subquery().is_not(None)
-        is_indexed = in_state(tasks, *states.TASK_BAD_ENDS)  # SQLite needs the whole condition of the index.
+        # SQLite uses a partial index only if the query repeats its full condition.
+        is_indexed = in_state(tasks, *states.TASK_BAD_ENDS)
         # A caller either handles the failure of its call, or fails and is counted itself.
         is_unsettled = is_indexed & is_wanted & tasks.c.caller.is_(None) & ~is_settled
         is_recent = tasks.c.ended_at >= self.now - 3_600 * BAD_END_HOURS
-        is_news = is_unsettled & is_recent
+        is_recent_failure = is_unsettled & is_recent
         for state, verb in BAD_ENDS.items():
             command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
-            yield from self._grouped(state, is_news, f"{verb} in the last {BAD_END_HOURS} hours", command)
+            yield from self._grouped(state, is_recent_failure, f"{verb} in the last {BAD_END_HOURS} hours", command)
         left_out = {*held, *self._with_few_retries(is_wanted)}
-        is_retried = sa.and_(is_wanted, *(~self._is_of(subject) for subject in left_out))
+        is_retried = sa.and_(is_wanted, *(~self._matches_subject(subject) for subject in left_out))
         command = suggested("list", state=states.RETRYING)
         yield from self._grouped(states.RETRYING, is_retried, "will be tried again after an error", command)
         yield from self._unsettled(is_unsettled & ~is_recent)
 
     def _with_few_retries(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Subject]:
-        """Yield the functions that have only a few retries among many successes."""
+        """Yield the functions whose retrying tasks are too few, relative to recent successes, to be worth reporting."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
         subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
@@ -339,7 +372,7 @@ class _Survey(Repository):
                 yield queue, function
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
-        """Yield the failures of one state. The error in the sentence is that of their largest group."""
+        """Yield one concern for the failed or retrying tasks in `state`, quoting the error of their largest group."""
         tasks = self.tables.tasks
         condition = has_state(tasks, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
@@ -353,7 +386,10 @@ class _Survey(Repository):
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Yield one line for all older bad ends. Its command lists those of the most frequent state."""
+        """Yield a single concern for all older failures that nobody has retried or resolved.
+
+        The suggested command lists the tasks in the most frequent failure state.
+        """
         tasks = self.tables.tasks
         counts = {state: self._count(has_state(tasks, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):
@@ -363,7 +399,7 @@ class _Survey(Repository):
             yield Concern(kinds.UNSETTLED, total, f"{sentence} {'it' if total == 1 else 'them'}", command)
 
     def steps(self) -> Iterator[Concern]:
-        """Yield the tasks whose steps may have skipped or repeated an effect in the last day."""
+        """Yield concerns about tasks whose steps may have skipped or repeated a side effect in the last day."""
         journal = self.tables.journal
         inbox = self.tables.inbox
         is_warning = journal.c.kind == sa.literal_column(f"'{WARNING}'")
@@ -381,7 +417,7 @@ class _Survey(Repository):
                 yield Concern(kind, len(numbers), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)
 
     def replies(self) -> tuple[int, list[Concern]]:
-        """Return how many replies are to be delivered, and those that do not arrive."""
+        """Return the number of replies awaiting delivery, and concerns about dead, failing or stalled replies."""
         outbox = self.tables.outbox
         concerns = []
         is_dead = in_state(outbox, states.DEAD) & outbox.c.ended_at.is_not(None)
@@ -400,9 +436,10 @@ class _Survey(Repository):
         delivered_at = DeletedRunRepository(self.unit).delivered_at() if recipients else {}
         for name in recipients:
             had_deleted_reply = name in delivered_at and delivered_at[name] > self.now - COLLECTS_SECONDS
-            if not had_deleted_reply and not self._collects(outbox, name):
+            if not had_deleted_reply and not self._has_recent_delivery(outbox, name):
                 continue
-            # If PostgreSQL saw the name, it would expect a share of all uncollected replies, and read them all.
+            # Hide the name from PostgreSQL's planner, which would overestimate the matches and scan all pending
+            # replies.
             unseen = sa.select(sa.literal(name)).scalar_subquery()
             is_untried = is_pending & ~has_failed & outbox.c.recipient.between(unseen, unseen)
             to_deliver += self._count(is_untried)
@@ -415,7 +452,7 @@ class _Survey(Repository):
         return to_deliver, concerns
 
     def notices(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield the open questions whose notices do not arrive."""
+        """Yield concerns about open questions whose notices are dead, failing or stalled."""
         people = [status.queue for status in queues if status.asked]
         if not people:
             return
@@ -431,14 +468,14 @@ class _Survey(Repository):
             sentence = f"{_questions(rows.total)} will be delivered again after an error"
             yield rows.concern(kinds.NOTICES_RETRYING, sentence, suggested("show", rows.task_ids[0][:12]))
         is_stalled = is_waiting & error.is_(None) & (tasks.c.received_at <= self.now - 60 * STALLED_MINUTES)
-        for name in filter(partial(self._collects, self.tables.notices), people):
+        for name in filter(partial(self._has_recent_delivery, self.tables.notices), people):
             if rows := self._rows(tasks, is_stalled & (tasks.c.queue == name), tasks.c.received_at):
                 sentence = f"{_questions(rows.total)} to {name!r} not delivered within {STALLED_MINUTES} minutes"
                 command = suggested("deliver", questions=True, **{"as": name, "to": "URL"})
                 yield rows.concern(kinds.NOTICES_STALLED, sentence, command)
 
     def schedules(self) -> Iterator[Concern]:
-        """Yield the schedules that cannot fire, those that nothing fires, and those that are ahead of the clock."""
+        """Yield concerns about schedules that are broken, overdue, or delayed because the clock was set back."""
         due = ScheduleRepository(self.unit).due(self.now)
         if broken := [row for row in due if row.error]:
             sentence = f"{_schedules(broken)} cannot fire: {short_error(broken[0].error or '')}"
@@ -452,7 +489,7 @@ class _Survey(Repository):
             yield Concern(kinds.SCHEDULES_AHEAD, len(ahead), sentence, suggested("schedule unpause", ahead[0].name))
 
     def asking_schedules(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield the schedules that skip times until somebody answers a question."""
+        """Yield a concern about the schedules that are skipping runs until a question is answered."""
         if not any(status.asked for status in queues):
             return
         if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
@@ -460,18 +497,23 @@ class _Survey(Repository):
             yield _skipped_runs(kinds.SCHEDULES_ASKING, asking, questions, "a question is answered")
 
     def skipping_schedules(self) -> Iterator[Concern]:
-        """Yield the schedules that skip runs because their last task is still open, but not waiting for an answer."""
-        if skipping := [
-            one for one in ScheduleRepository(self.unit).blocked_by_overlap(SKIPS_MIN) if one.question is None
-        ]:
+        """Yield a concern about the schedules that are skipping runs because their last task is still open.
+
+        Schedules that are waiting for the answer to a question are left to `asking_schedules`.
+        """
+        blocked = ScheduleRepository(self.unit).blocked_by_overlap(SKIPS_MIN)
+        if skipping := [schedule for schedule in blocked if schedule.question is None]:
             last_tasks = [schedule.last_task_id for schedule in skipping]
             yield _skipped_runs(kinds.SCHEDULES_SKIPPING, skipping, last_tasks, "an earlier task has ended")
 
     def is_large(self) -> bool:
         return self.workload.last_number - self.workload.first_number >= LARGE_TASKS
 
-    def _collects(self, outbox: sa.Table, recipient: str) -> bool:
-        """Whether rows were delivered to this name lately. Those who only `wait` for results never collect any."""
+    def _has_recent_delivery(self, outbox: sa.Table, recipient: str) -> bool:
+        """Return whether any reply or notice in the table `outbox` was recently delivered to this recipient.
+
+        A sender that only uses `wait` never collects its replies, so its undelivered replies are not a problem.
+        """
         lately = (outbox.c.recipient == recipient, outbox.c.ended_at > self.now - COLLECTS_SECONDS)
         last = sa.select(outbox.c.ended_at).where(in_state(outbox, states.SENT), *lately)
         return self.execute(last.order_by(outbox.c.ended_at.desc()).limit(1)).first() is not None
@@ -485,7 +527,7 @@ class _Survey(Repository):
         condition: sa.ColumnElement[bool],
         order: sa.ColumnElement[Any],
         last_error: sa.ColumnElement[Any] | None = None,
-    ) -> _Rows | None:
+    ) -> _RowSummary | None:
         inbox = self.tables.inbox
         outbox = self.tables.outbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == table.c.number).label("task_id")
@@ -498,11 +540,11 @@ class _Survey(Repository):
         if rows[0].state in BAD_ENDS:
             reason = sa.select(outbox.c.result).where(outbox.c.number == rows[0].number)
             error = json.loads(self.execute(reason).scalar() or "null")
-        return _Rows(self._count(condition), tuple(row.task_id or "" for row in rows), error or "")
+        return _RowSummary(self._count(condition), tuple(row.task_id or "" for row in rows), error or "")
 
 
 def _skipped_runs(kind: str, schedules: Sequence[Schedule], obstacles: Sequence[str | None], until: str) -> Concern:
-    """Return the concern for schedules that skip their runs. `obstacles` has the task that each one waits for."""
+    """Return the concern for schedules that are skipping runs. `obstacles` lists the task id that blocks each one."""
     task_ids = tuple(map(str, obstacles[:EXAMPLES_MAX]))
     sentence = f"{_schedules(schedules)} will skip every run until {until}"
     return Concern(kind, len(schedules), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)

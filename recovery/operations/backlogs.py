@@ -1,4 +1,4 @@
-"""Queues and keys that keep falling behind, or whose tasks will expire (clause 8.14)."""
+"""Detect backlogs, of a queue or of a key, that keep growing or whose tasks will expire (clause 8.14)."""
 
 from __future__ import annotations
 
@@ -31,24 +31,30 @@ BEHIND_SECONDS: Final = 120
 BEHIND_TASKS_MIN: Final = 10
 RECENT_SECONDS: Final = 900
 KEY_HISTORY_SECONDS_MIN: Final = 600
-"""If `keep` leaves less history than this, a key's backlog is judged only as part of its queue."""
+"""The minimum length of history that is needed to analyze a single key's backlog.
+
+If early deletion (`keep`) leaves less history, the key's tasks are analyzed only as part of the queue's backlog.
+"""
 SLOTS_FACTOR_MAX: Final = 10
 SAMPLED_SHARE_MIN: Final = 0.1
-"""If a backlog has a smaller share of all tasks, a thin sample says too little about it."""
+"""The minimum fraction of the tasks that a backlog must make up for a sparse sample of it to be reliable."""
 
 
 class Backlog(NamedTuple):
-    """The tasks that are due in a queue or, with `key`, those that wait for one key."""
+    """The size and age of a queue's backlog or, if `key` is set, of the tasks that are waiting for that key."""
 
     size: int
     oldest_at: float
     key: str | None = None
     is_busy: bool = True
-    """False for a key whose task is neither running nor claimable."""
+    """False if the task that holds the key is neither running nor claimable."""
 
 
 class Backlogs(Repository):
-    """Reads the history of a backlog only if a task has waited for a minute."""
+    """Finds the backlogs that keep growing or whose tasks will expire.
+
+    To save queries, a backlog's history is read only if one of its tasks has waited for at least a minute.
+    """
 
     def __init__(self, workload: WorkloadRepository) -> None:
         super().__init__(workload.unit)
@@ -56,10 +62,13 @@ class Backlogs(Repository):
         self.now = workload.now
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus], *, has_pause: bool) -> Iterator[Concern]:
-        """Yield at most one concern about a served queue. One key can fall behind while the rest keeps up."""
+        """Yield at most one concern about the backlog of a queue that has active workers.
+
+        Keys are also examined individually, because one key can fall behind while the rest of the queue keeps up.
+        """
         queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
-        if has_pause:  # Its line counts the tasks behind the keys that it holds back, and no key is to blame.
+        if has_pause:  # The pause's own concern already counts the tasks behind the keys that it holds up.
             keys = [key for key in keys if key.is_busy or 2 * key.size > status.blocked - status.event_waits]
         backlogs = [queue_backlog, *keys]
         if largest_key is not None and 2 * largest_key.size > queue_backlog.size:
@@ -72,7 +81,10 @@ class Backlogs(Repository):
                 return
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
-        """Return the backlog of a queue, followed by those of its largest key and of its busiest key lately."""
+        """Return a queue's overall backlog, followed by the backlogs of up to two keys.
+
+        These are the key with the most waiting tasks, and the key with the most recently added waiting tasks.
+        """
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
             return [claimable]
@@ -100,7 +112,10 @@ class Backlogs(Repository):
         return [total, *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy)) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
-        """Return the kind of problem, its count, its sentence, and how many times as fast the tasks must start."""
+        """Check whether a backlog keeps growing or has tasks that will expire. Return None if neither is the case.
+
+        Otherwise, return the concern's kind, task count and sentence, and the factor by which throughput must increase.
+        """
         waited = self.now - backlog.oldest_at
         stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
         can_be_judged = waited >= MINUTE and (backlog.key is None or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
@@ -129,13 +144,16 @@ class Backlogs(Repository):
         return kinds.FALLING_BEHIND, backlog.size, sentence, factor
 
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
-        """Whether a task is due, but waits for its key."""
+        """Return a condition that is true for the queue's tasks that would be claimable, but are waiting for a key."""
         tasks = self.tables.tasks
         is_due = tasks.c.available_at <= self.now
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Whether the task that has a task's key is running or claimable. More workers do not help one that sleeps."""
+        """Return a condition that is true if a task's key is held by a running or claimable task.
+
+        If the holder is sleeping instead, more workers would not help the tasks behind it.
+        """
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
@@ -145,7 +163,7 @@ class Backlogs(Repository):
         return is_busy.scalar_subquery()
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
-        """Return conditions that together choose the tasks of a backlog. Each has an index."""
+        """Return conditions whose union selects a backlog's tasks. They are separate so that each can use an index."""
         tasks = self.tables.tasks
         if key is not None:
             return [self._is_blocked(queue) & (tasks.c.key == key)]
@@ -153,9 +171,9 @@ class Backlogs(Repository):
         return [self._is_blocked(queue) & self._has_busy_key(queue), is_claimable]
 
     def _history(self, queue: str, backlog: Backlog) -> History:
-        """Count the waiting tasks exactly, and the waits that are over from a sample.
+        """Build a backlog's history from an exact count of its waiting tasks and a sample of the tasks that left it.
 
-        Of a task that has run several times, the first wait and the last one count, but not its sleep in between.
+        If a task ran several times, only its waits before the first and the last run are counted.
         """
         tasks = self.tables.tasks
         history = History(self.now - backlog.oldest_at)
@@ -186,7 +204,7 @@ class Backlogs(Repository):
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
-            if backlog.key is not None:  # The summaries do not tell keys apart.
+            if backlog.key is not None:  # The summaries of deleted tasks are not broken down by key.
                 history.limit_to(self.now - deleted_until)
             else:
                 for row in DeletedRunRepository(self.unit).waits(queue, earliest):
@@ -203,7 +221,10 @@ class Backlogs(Repository):
         left_at: sa.ColumnElement[Any],
         condition: sa.ColumnElement[bool],
     ) -> list[int]:
-        """Add the tasks of a sample that meet a condition. Return how many steps ago they have started."""
+        """Add the sampled tasks that meet `condition` to the history.
+
+        Return the times at which those tasks left the backlog, as numbers of time steps before now.
+        """
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
         was_dropped = self.tables.tasks.c.claimed_at.is_(None).label("was_dropped")
@@ -217,25 +238,27 @@ class Backlogs(Repository):
         return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
     def _expiring(self, status: QueueStatus, backlog: Backlog, rate: float) -> int:
-        """Estimate how many tasks of a backlog will expire if so many start each second, in order."""
+        """Estimate how many of a backlog's tasks will expire if they start in order, at `rate` tasks per second."""
         tasks = self.tables.tasks
-        queue = status.queue
-        in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in self._waiting(queue, backlog.key)]
+        conditions = self._waiting(status.queue, backlog.key)
+        in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]
         is_at_risk = tasks.c.deadline + 0 < self.now + backlog.size / rate
         if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
             return 0
-        line = sa.case((tasks.c.state == states.BLOCKED, tasks.c.key)).label("line")  # The claimable ones have none.
+        # `line` is the key that a task waits for, or NULL for a claimable task.
+        line = sa.case((tasks.c.state == states.BLOCKED, tasks.c.key)).label("line")
         columns = (line, tasks.c.priority, tasks.c.available_at, tasks.c.number, tasks.c.deadline)
         rows = sa.union_all(*(sa.select(*columns).where(part) for part in in_time)).subquery().c
         order = (rows.priority.desc(), rows.available_at, rows.number) if backlog.key is None else (rows.number,)
         place: Any = sa.func.row_number().over(partition_by=rows.line, order_by=order)
         if backlog.key is None:
-            # The keys share the slots. A blocked task waits for all before it, but at most one turn of each key.
+            # Keys share the slots. A blocked task waits for all earlier tasks, but each key runs at most once per
+            # round.
             overall = sa.func.row_number().over(order_by=order)
             after_turns = (place + 1) * max(1, status.waiting + status.running)
             place = sa.case((rows.line.is_(None), place), (overall < after_turns, overall), else_=after_turns)
         excess = sa.select((place - 1 - rate * (rows.deadline - self.now)).label("excess")).subquery().c.excess
-        # A task that expires needs no start, so not every task that is too far back expires.
+        # An expired task frees its place, so not every task that is too far back will expire.
         row: Any = self.execute(sa.select(sa.func.count(), sa.func.max(excess)).where(excess > 0)).one()
         return int(min(row[0], math.ceil(row[1] or 0)))
 
@@ -247,7 +270,10 @@ class Backlogs(Repository):
         workers: Sequence[WorkerStatus],
         factor: float,
     ) -> tuple[str, str]:
-        """Say what holds a backlog back, and what would help. It needs `factor` times its present speed."""
+        """Return a sentence on the likely cause of a backlog, and a command that would help.
+
+        `factor` is the factor by which throughput must increase.
+        """
         key = backlog if backlog.key is not None else largest_key
         about_key = ""
         if key is not None:
@@ -269,7 +295,10 @@ class Backlogs(Repository):
         return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
-        """Return a command that starts a worker: with `--app` if the next task names a function, else `--handler`."""
+        """Return a suggested command for starting a worker on the queue.
+
+        It uses `--app` if an app is known or the next task names a function, and `--handler` otherwise.
+        """
         tasks = self.tables.tasks
         waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
         first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)

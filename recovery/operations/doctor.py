@@ -1,4 +1,4 @@
-"""Find what is wrong with a database, and say how to repair it."""
+"""Diagnose problems with a database, and suggest how to repair them."""
 
 from __future__ import annotations
 
@@ -32,12 +32,15 @@ CLOCK_SECONDS: Final = 5.0
 TRANSACTION_SECONDS: Final = 600.0
 ROWS_MAX: Final = 10_000
 IN_SCHEMA: Final = "coalesce(relnamespace = to_regnamespace(:schema), pg_table_is_visible(pg_class.oid))"
-"""Whether a row of pg_class is in the schema of the tables, or without one on the search path."""
+"""A SQL condition that is true for the `pg_class` rows in the queue's schema.
+
+If no schema is configured, it is true for the rows that are visible on the search path.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What is wrong, `severity` being `warning` or `error`, and the command that repairs it."""
+    """A problem that `recovery doctor` found, with the command that repairs it. `severity` is `warning` or `error`."""
 
     severity: str
     sentence: str
@@ -45,7 +48,7 @@ class Finding:
 
 
 def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
-    """Yield all findings. Nothing is changed."""
+    """Run all diagnostic checks, and yield a finding for each problem. The database is not modified."""
     missing = missing_columns(connection, settings.tables)
     if repair := sql_to_move_misplaced_tables(connection, settings.tables):
         yield Finding("error" if missing else "warning", SPLIT, repair)
@@ -54,18 +57,19 @@ def examine(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     if missing:
         for name in missing:
             yield Finding("error", f"The column {name} is missing.", "recovery restore, with a backup")
-        return  # Other questions could not be answered.
-    yield from _schema(connection, settings)
-    yield from (_sqlite if connection.dialect.name == "sqlite" else _postgresql)(connection, settings)
-    yield from _data(connection, settings)
-    yield from _unswept(connection, settings)
-    yield from _kept_by_replies(connection, settings)
+        return  # The remaining checks would fail without these columns.
+    yield from _check_indexes(connection, settings)
+    yield from (_check_sqlite if connection.dialect.name == "sqlite" else _check_postgresql)(connection, settings)
+    yield from _check_data(connection, settings)
+    yield from _check_calls(connection, settings)
+    yield from _check_undelivered_replies(connection, settings)
     for concern in overview(connection, settings).attention:
-        if concern.kind not in (QUESTIONS, UNSETTLED):  # They are no news, and monitoring reads the exit code.
+        # These are not faults, and must not affect the exit code that monitoring reads.
+        if concern.kind not in (QUESTIONS, UNSETTLED):
             yield Finding("warning", concern.sentence, concern.command)
 
 
-def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+def _check_indexes(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     catalog = {
         "sqlite": "SELECT name FROM sqlite_master WHERE type = 'index'",
         "postgresql": "SELECT relname FROM pg_class WHERE relkind = 'i' AND " + IN_SCHEMA,
@@ -79,12 +83,12 @@ def _schema(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
                 yield Finding("error", f"The index {index.name} is missing, which slows down queries.", f"{create};")
 
 
-def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
+def _check_sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
     path = Path(connection.exec_driver_sql("PRAGMA database_list").one()[2])
-    if doubt := sqlite_mounts.corruption_warning(str(path)):
-        yield Finding("warning", doubt, sqlite_mounts.REMEDY)
+    if warning := sqlite_mounts.corruption_warning(str(path)):
+        yield Finding("warning", warning, sqlite_mounts.REMEDY)
     library = connection.dialect.loaded_dbapi
-    # The queue's own writers take turns, each with its checkpoint. Whoever writes to other tables does not.
+    # The queue serializes its own writes and checkpoints, but not those of code that writes to other tables.
     if can_lose_commits(library.sqlite_version_info) and has_other_tables(connection.connection.dbapi_connection):
         yield Finding(
             "warning",
@@ -106,7 +110,7 @@ def _sqlite(connection: sa.Connection, _: Settings) -> Iterator[Finding]:
             break
 
 
-def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+def _check_postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     before = time.time()
     server: float = connection.execute(sa.select(NOW), {"now": None}).scalar_one()
     difference = server - (before + time.time()) / 2
@@ -138,7 +142,7 @@ def _postgresql(connection: sa.Connection, settings: Settings) -> Iterator[Findi
         yield Finding("error", f"The index {name} is not valid, and is not used.", f"REINDEX INDEX {qualified};")
 
 
-def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+def _check_calls(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     callers = CallerRepository(Unit(connection, settings))
     remedy = "Run a worker or the service of this release for a minute. Restart any that run an earlier release."
     if count := len(callers.suspended_without_calls()):
@@ -147,7 +151,7 @@ def _unswept(connection: sa.Connection, settings: Settings) -> Iterator[Finding]
         yield Finding("warning", f"Ended tasks that still have open calls: {count}.", remedy)
 
 
-def _kept_by_replies(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+def _check_undelivered_replies(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     if held := EarlyDeletionRepository(Unit(connection, settings)).held_by_reply():
         queue, recipient = held
         yield Finding(
@@ -158,14 +162,13 @@ def _kept_by_replies(connection: sa.Connection, settings: Settings) -> Iterator[
         )
 
 
-def _data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
+def _check_data(connection: sa.Connection, settings: Settings) -> Iterator[Finding]:
     tables = settings.tables
     inbox = tables.inbox
     tasks = tables.tasks
-    outbox = tables.outbox
     count = sa.func.count()
     messages, all_tasks, results = (
-        connection.execute(sa.select(count).select_from(table)).scalar_one() for table in (inbox, tasks, outbox)
+        connection.execute(sa.select(count).select_from(table)).scalar_one() for table in (inbox, tasks, tables.outbox)
     )
     open_tasks = connection.execute(sa.select(count).where(in_state(tasks, *states.TASK_OPEN))).scalar_one()
     restore = "recovery restore, with a backup"

@@ -1,4 +1,4 @@
-"""Fire the schedules whose time has come: each in its own transaction, so that a broken one stops no other."""
+"""Fire the schedules that are due. Each gets its own transaction, so a broken schedule cannot block the others."""
 
 from __future__ import annotations
 
@@ -29,9 +29,10 @@ logger = logging.getLogger("recovery")
 
 
 class Fired(NamedTuple):
-    """The tasks that were sent, and how long it is until the next interval or whole minute by the database's clock.
+    """The result of firing schedules: the acknowledgements of the sent tasks, and the time until the next check.
 
-    Only an interval that is added or unpaused meanwhile can have a time before that.
+    `next_seconds` is the time until an interval schedule is next due, or until the next full minute on the database's
+    clock if that comes first. Only an interval schedule that is added or unpaused in the meantime can be due earlier.
     """
 
     acks: list[Ack]
@@ -39,8 +40,11 @@ class Fired(NamedTuple):
 
 
 def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
-    """Fire what is due. If nothing is, this only reads. Raises Busy at the end if a schedule was locked."""
-    now, upcoming = transactions.read(lambda connection: _look(ScheduleRepository(Unit(connection, settings))))
+    """Send a task for each schedule that is due. If none is due, no write transaction is opened.
+
+    If a schedule is locked, the others are still fired, and Busy is raised afterwards.
+    """
+    now, upcoming = transactions.read(lambda connection: _read_upcoming(ScheduleRepository(Unit(connection, settings))))
     began = time.monotonic()
     acks = []
     busy = None
@@ -64,7 +68,7 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
     return Fired([ack for ack in acks if ack], min(waits) - spent_seconds)
 
 
-def _look(schedules: ScheduleRepository) -> tuple[float, list[ScheduleTimeRow]]:
+def _read_upcoming(schedules: ScheduleRepository) -> tuple[float, list[ScheduleTimeRow]]:
     now = schedules.now()
     return now, schedules.upcoming(now)
 
@@ -77,7 +81,7 @@ def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow) 
             row_lock_seconds=ROW_LOCK_SECONDS,
         )
     except (Busy, CommitUnknown, ReadOnly, Unavailable):
-        raise  # These speak of the database, and not of this schedule.
+        raise  # These errors concern the database, not this schedule.
     except Exception as error:  # noqa: BLE001 - the row may be damaged, or come from a newer release
         reason = str(error) if isinstance(error, RecoveryError) else f"It cannot be read ({type(error).__name__})."
 
@@ -85,7 +89,7 @@ def _fire(transactions: Transactions, settings: Settings, row: ScheduleTimeRow) 
         ScheduleRepository(Unit(connection, settings)).record_error(row.name, row.next_at, reason)
 
     if reason != row.error:
-        with suppress(StatementFailed):  # It then shows as late.
+        with suppress(StatementFailed):  # If the error cannot be recorded, the schedule is reported as late.
             transactions.write(record_error)
         logger.warning("The schedule %r cannot fire: %s", row.name, reason)
     return None

@@ -1,7 +1,7 @@
-"""Tell a backlog that keeps growing from one that is level or drains (clause 8.14).
+"""Detect whether a backlog keeps growing, as opposed to staying level or draining (clause 8.14).
 
-A backlog may grow by batches and shrink in between, so the last minute says little. What counts is that it keeps
-reaching new highs.
+Tasks may arrive in batches, with the backlog shrinking in between, so the last minute alone is not a reliable guide.
+Instead, a backlog counts as growing if its size keeps reaching new highs.
 """
 
 from __future__ import annotations
@@ -14,61 +14,79 @@ STEP_SECONDS: Final = 15
 DAY_STEPS: Final = 24 * 3_600 // STEP_SECONDS
 STEPS_MAX: Final = 14 * DAY_STEPS
 WAITS_COVERED: Final = 4
-"""A history is this many times as long as the oldest wait, so that it has several batches even if they are nightly."""
+"""The length of a backlog's history, as a multiple of the oldest task's waiting time.
+
+This makes the history long enough to include several batches, even if they arrive only once a night.
+"""
 MINUTE_STEPS: Final = 60 // STEP_SECONDS
 GROWTH_STEPS_MIN: Final = 2 * MINUTE_STEPS - 1
 GAP_FACTOR: Final = 1.5
-"""Growth must have lasted this many times the longest gap between two highs, and has stopped after a gap that long."""
+"""The multiplier for the longest gap between two consecutive highs in a backlog's size.
+
+The product is both the minimum duration of growth, and the time without a new high after which growth has stopped.
+"""
 NOISE_FACTOR: Final = 2
-"""While n tasks start, a backlog can grow by this many times the square root of n by chance."""
+"""The threshold for random fluctuation. While n tasks start, growth of up to `NOISE_FACTOR * sqrt(n)` is ignored."""
 
 
 class Growth(NamedTuple):
-    """How many tasks arrived and started each second while a backlog grew."""
+    """The rates, in tasks per second, at which tasks arrived and started while a backlog was growing."""
 
     arrival_rate: float
     start_rate: float
 
 
 class History:
-    """How many tasks joined and left a backlog in each step, oldest first. It covers at least a day."""
+    """A time series of how many tasks entered and left a backlog, oldest first.
+
+    Each step of the series is `STEP_SECONDS` long, and the series covers at least one day.
+    """
 
     def __init__(self, oldest_wait_seconds: float) -> None:
         self.steps = min(max(DAY_STEPS, math.ceil(WAITS_COVERED * oldest_wait_seconds / STEP_SECONDS)), STEPS_MAX)
         self.arrived = [0.0] * self.steps
         self.started = [0.0] * self.steps
         self.dropped = [0.0] * self.steps
-        """The tasks that expired or were cancelled while they waited."""
+        """For each time step, the number of tasks that expired or were cancelled while waiting."""
         self.is_estimate = False
         self.reliable_steps = self.steps
-        """How many of the last steps may be judged."""
+        """The number of most recent time steps whose data is complete enough to analyze."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
-        """Record tasks that arrived and left so many steps ago. `start_age` is None if they still wait."""
+        """Record `count` tasks that arrived `arrival_age` time steps ago, and left `start_age` time steps ago.
+
+        `start_age` is None if the tasks are still waiting.
+        """
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
             (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
     def limit_to(self, seconds: float) -> None:
-        """Judge only the last `seconds`, because the earlier history is incomplete."""
+        """Restrict the analysis to the last `seconds`, because the earlier history is incomplete."""
         self.reliable_steps = min(self.reliable_steps, max(1, int(seconds // STEP_SECONDS)))
 
     def _position(self, age: int) -> int:
         return self.steps - 1 - min(max(age, 0), self.steps - 1)
 
     def start_rate(self, seconds: float, extra_starts: int = 0) -> float:
-        """Return the starts a second over about that many of the last seconds."""
+        """Return the average number of tasks started per second over roughly the last `seconds`."""
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def serving_rate(self, seconds: float, extra_starts: int) -> float:
-        """Return the `start_rate` since the first start in that time, because workers may have been away before."""
+        """Return the number of tasks started per second, measured from the first start within the last `seconds`.
+
+        The time before that first start is excluded, because there may have been no workers then.
+        """
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)
         return self.start_rate(max(MINUTE_STEPS, first_age + 1) * STEP_SECONDS, extra_starts)
 
     def growth(self) -> Growth | None:
-        """Look for growth in ever longer periods, back to the last time that the workers had caught up."""
+        """Return the arrival and start rates if the backlog keeps growing, or else None.
+
+        Increasingly long periods are examined, going back at most to the last time the workers had caught up.
+        """
         flows = zip(self.arrived, self.started, self.dropped, strict=True)
         sizes = list(accumulate(arrived - started - dropped for arrived, started, dropped in flows))
         reliable = range(self.steps - self.reliable_steps, self.steps)
@@ -108,7 +126,7 @@ class History:
 
 
 def _new_highs(sizes: list[float], begin: int) -> list[int]:
-    """Return the steps after `begin` in which the backlog was larger than ever since."""
+    """Return the time steps at which the backlog's size reached a new maximum, counting from the step `begin`."""
     highs = [begin]
     for step in range(begin + 1, len(sizes)):
         if sizes[step] > sizes[highs[-1]] + 0.5:

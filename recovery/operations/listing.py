@@ -1,4 +1,4 @@
-"""Find a task, list the queues, and sum up a chain. Nothing is changed."""
+"""Read-only helpers that look up a task, list the queues, and summarize a chain of tasks."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ ID_CHARACTERS_MIN: Final = 8
 
 
 def list_tasks(connection: sa.Connection, settings: Settings, wanted: TaskFilter, **page: Any) -> list[Task]:
-    """`ListRepository.tasks`, under its released name."""
+    """Return the tasks that match a filter. This wraps `ListRepository.tasks` for backward compatibility."""
     return ListRepository(Unit(connection, settings)).tasks(wanted, **page)
 
 
 def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bool = True) -> list[QueueStatus]:
-    """Count the tasks of each queue. Without `with_ended`, only the open ones, which is faster."""
+    """Return the task counts of each queue. With `with_ended=False`, ended tasks are not counted, which is faster."""
     tasks = settings.tables.tasks
     repository = Repository(Unit(connection, settings))
     is_claimed = is_running(tasks) & (tasks.c.lease_until > NOW_ONCE)
@@ -68,24 +68,26 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
 
 
 def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:
-    """Count the ended tasks of each queue, and the events among them."""
+    """Map each queue to its number of ended tasks, and the number of those tasks that are events."""
     tasks = tables.tasks
     inbox = tables.inbox
     start = sa.select(sa.func.substr(inbox.c.message_id, 1, len(EVENT_PREFIX))).where(inbox.c.number == tasks.c.number)
     is_unclaimed = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     events = sa.func.count().filter(sa.case((is_unclaimed, start.scalar_subquery())) == EVENT_PREFIX)
     counted = sa.select(tasks.c.queue, sa.func.count(tasks.c.ended_at), events).group_by(tasks.c.queue)
-    rows = connection.execute(counted.where(tasks.c.max_attempts != QUESTION_ATTEMPTS))  # A person is not a queue.
+    # Exclude questions, whose `queue` is a person's name.
+    rows = connection.execute(counted.where(tasks.c.max_attempts != QUESTION_ATTEMPTS))
     return {row[0]: (row[1], row[2]) for row in rows}
 
 
 def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict[str, int]]:
-    """Count the parked tasks by queue and state."""
+    """Count the suspended tasks, open questions and blocked tasks, by queue and state."""
     counted = sa.select(tasks.c.queue, tasks.c.state, sa.func.count()).where(is_parked(tasks))
     counts: dict[str, dict[str, int]] = {}
     for row in connection.execute(counted.group_by(tasks.c.queue, tasks.c.state)):
         counts.setdefault(row.queue, {})[row.state] = row[2]
-    if any(states.BLOCKED in by_state for by_state in counts.values()):  # Any other blocked task waits for its key.
+    # A blocked task without a key is waiting for an event.
+    if any(states.BLOCKED in by_state for by_state in counts.values()):
         waits = sa.select(tasks.c.queue, sa.func.count()).where(in_state(tasks, states.BLOCKED), tasks.c.key.is_(None))
         for row in connection.execute(waits.group_by(tasks.c.queue)):
             counts.setdefault(row.queue, {})["event_waits"] = row[1]
@@ -93,9 +95,10 @@ def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict
 
 
 def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
-    """Return the tasks of a chain by the task from which they were sent or that they retry.
+    """Group the tasks of a chain by their parent's id. The parent of a retry is the task that it retries.
 
-    Those whose parent is not among them are under None: the root, or what somebody may see of the chain.
+    Tasks whose parent is not in `chain` are grouped under None. This applies to the root, and to tasks whose parent the
+    viewer is not allowed to see.
     """
     ids = {task.task_id for task in chain}
     children = defaultdict(list)
@@ -106,7 +109,10 @@ def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
 
 
 def cost_usd(task: Task) -> float | None:
-    """Return what a task has cost. Without a stored cost, as from an earlier release, that is what its result says."""
+    """Return a task's cost in US dollars, or None if it is unknown.
+
+    If no cost is stored, as for a task from an earlier release, use the `cost_usd` field of the task's result.
+    """
     if task.cost_usd is not None or task.unknown_cost_runs:
         return task.cost_usd
     cost: Any = task.result.get("cost_usd") if isinstance(task.result, dict) else None
@@ -114,29 +120,29 @@ def cost_usd(task: Task) -> float | None:
 
 
 def cost_of(tasks: Sequence[Task]) -> str:
-    """Return what tasks have cost together, for people, or nothing if none has reported a cost."""
+    """Format the total cost of the tasks for display. Return "" if none of them reported a cost."""
     amounts = [usd for task in tasks if (usd := cost_usd(task)) is not None]
     return cost_text(sum(amounts) if amounts else None, sum(task.unknown_cost_runs for task in tasks))
 
 
 def find_task(connection: sa.Connection, settings: Settings, text: object) -> str:
-    """Return the id of the one task with this id, these first characters of its id, or this message id.
+    """Resolve a task id, a task id prefix or a message id to a full task id.
 
-    Raises NotFound if there is none, or more than one.
+    Raises NotFound unless exactly one task matches.
     """
     inbox = settings.tables.inbox
     if not is_text_key(text):
         raise NotFound(text)
 
     def task_ids(condition: sa.ColumnElement[bool]) -> list[str]:
-        # Ordered by an expression, so that no plan walks through all numbers.
+        # Order by an expression, so that the planner does not scan the whole index of numbers.
         newest = sa.select(inbox.c.task_id).where(condition).order_by(-inbox.c.number).limit(MATCHES_MAX)
         return list(connection.execute(newest).scalars())
 
-    # An index answers this, and not LIKE.
+    # Unlike LIKE, a range condition can use the index.
     begins_with = sa.and_(inbox.c.task_id >= text, inbox.c.task_id < text + "~")
     matches = task_ids(begins_with) if len(text) >= ID_CHARACTERS_MIN else []
-    if matches != [text]:  # A whole id always names its task. Its first characters can also be a message id.
+    if matches != [text]:  # A full id is unambiguous, but a prefix could also be a message id.
         matches = list(dict.fromkeys(matches + task_ids(inbox.c.message_id == text)))[:MATCHES_MAX]
     if len(matches) != 1:
         raise NotFound(text, matches)

@@ -1,4 +1,4 @@
-"""Running tasks that seem to hang, because they have shown no progress for far longer than usual (clause 8.14)."""
+"""Detect running tasks that seem to hang, having shown no progress for far longer than usual (clause 8.14)."""
 
 from __future__ import annotations
 
@@ -25,11 +25,14 @@ MEDIAN_FACTOR: Final = 10
 P95_FACTOR: Final = 3
 LONGEST_FACTOR: Final = 2
 SEARCHED_TASKS_MAX: Final = 1_000_000
-"""Among how many of the newest tasks the long runs of a rare function are looked for."""
+"""The maximum number of recent tasks to scan when looking for past runs of a rarely used function."""
 
 
 class LongRuns(Repository):
-    """Reads the usual run times only if a task has shown no progress for a minute."""
+    """Finds the running tasks that seem to hang.
+
+    To save queries, the usual run times are read only if some task has shown no progress for a minute.
+    """
 
     def __init__(self, workload: WorkloadRepository) -> None:
         super().__init__(workload.unit)
@@ -37,40 +40,44 @@ class LongRuns(Repository):
         self.now = workload.now
 
     def concerns(self) -> Iterator[Concern]:
-        """Yield the tasks of each function, or else queue, that seem to hang."""
+        """Yield one concern for each function with hung tasks. Tasks without a function are grouped by queue."""
         tasks = self.tables.tasks
-        for rows, usually in self._hung(is_running(tasks) & has_state(tasks, states.RUNNING)):
-            sentence = f"{len(rows)} running for {'up to ' if rows[1:] else ''}{self._how_long(rows[0])}, but {usually}"
+        for rows, usually in self._hung_tasks(is_running(tasks) & has_state(tasks, states.RUNNING)):
+            duration = self._duration_text(rows[0])
+            sentence = f"{len(rows)} running for {'up to ' if rows[1:] else ''}{duration}, but {usually}"
             task_ids = tuple(row.task_id for row in rows[:EXAMPLES_MAX])
             yield Concern(kinds.RUNNING_LONG, len(rows), sentence, suggested("show", task_ids[0][:12]), None, task_ids)
 
     def problem_of(self, task: Task) -> str | None:
-        """Say for how long a running task has run and what is usual, if it seems to hang."""
+        """Return a sentence that compares a hung task's run time with the usual one, or None if it is not hung."""
         inbox = self.tables.inbox
         number = sa.select(inbox.c.number).where(inbox.c.task_id == task.task_id).correlate(None).scalar_subquery()
-        for rows, usually in self._hung(self.tables.tasks.c.number == number):
-            return f"it has run for {self._how_long(rows[0])}, but {usually}"
+        for rows, usually in self._hung_tasks(self.tables.tasks.c.number == number):
+            return f"it has run for {self._duration_text(rows[0])}, but {usually}"
         return None
 
-    def _how_long(self, row: Any) -> str:
+    def _duration_text(self, row: Any) -> str:
         since_progress = " since the last progress" if row.active_at > row.claimed_at else ""
         return ago(self.now - row.active_at) + since_progress
 
-    def _hung(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
-        """Yield the hung tasks of each function, the longest first, with a clause that says what is usual."""
-        silent = defaultdict(list)
-        for row in self._silent(condition):
-            silent[row.queue, row.function].append(row)
-        usual = self._workload.usual_runs(sorted({queue for queue, _ in silent})) if silent else {}
-        for (queue, function), rows in silent.items():
+    def _hung_tasks(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
+        """For each function with hung tasks, yield those tasks and a phrase that describes the usual run time.
+
+        The task that has been inactive for longest comes first.
+        """
+        inactive = defaultdict(list)
+        for row in self._inactive_tasks(condition):
+            inactive[row.queue, row.function].append(row)
+        usual = self._workload.usual_runs(sorted({queue for queue, _ in inactive})) if inactive else {}
+        for (queue, function), rows in inactive.items():
             runs = usual.get((queue, function), Runs())
             if len(runs.seconds) < USUAL_RUNS_MIN and self.now - rows[0].active_at > HOUR:
                 runs = self._long_runs(queue, function)
-            limit = _unusual_seconds(runs)
+            limit = _hang_threshold_seconds(runs)
             if hung := [row for row in rows if self.now - row.active_at > limit]:
-                yield hung, _usually(queue, function, runs)
+                yield hung, _usual_time_text(queue, function, runs)
 
-    def _silent(self, condition: sa.ColumnElement[bool]) -> list[Any]:
+    def _inactive_tasks(self, condition: sa.ColumnElement[bool]) -> list[Any]:
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         logs = self.tables.logs
@@ -87,7 +94,11 @@ class LongRuns(Repository):
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
     def _long_runs(self, queue: str, function: str | None) -> Runs:
-        """A sample misses a nightly function. Search for runs that are long enough to make an hour usual."""
+        """Search the recent tasks for long successful runs of a function that is too rare to appear in the sample.
+
+        An example is a nightly job. Only runs that are long enough to raise the hang threshold above an hour are
+        returned.
+        """
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at
         is_long = (tasks.c.state == states.DONE) & (tasks.c.queue == queue) & (seconds > HOUR / MEDIAN_FACTOR)
@@ -98,18 +109,18 @@ class LongRuns(Repository):
         return Runs(seconds=list(self.execute(runs).scalars()))
 
 
-def _unusual_seconds(runs: Runs) -> float:
-    """Return the time beyond which a run is unusual."""
+def _hang_threshold_seconds(runs: Runs) -> float:
+    """Return how many seconds without progress make a task count as hung, based on its function's past runs."""
     if len(runs.seconds) < USUAL_RUNS_MIN:
         return HOUR
     return max(
         MEDIAN_FACTOR * (runs.percentile(50) or 0),
         P95_FACTOR * (runs.percentile(95) or 0),
-        min(LONGEST_FACTOR * max(runs.seconds), HOUR),  # One run that hung must not hide the next for long.
+        min(LONGEST_FACTOR * max(runs.seconds), HOUR),  # Capped, so that one past hang does not mask the next for long.
     )
 
 
-def _usually(queue: str, function: str | None, runs: Runs) -> str:
+def _usual_time_text(queue: str, function: str | None, runs: Runs) -> str:
     subject = f"{function}()" if function else f"a task of {queue!r}"
     if len(runs.seconds) < USUAL_RUNS_MIN:
         return f"{subject} is not known to take that long"

@@ -1,4 +1,4 @@
-"""Sweep up after cancellations and crashes, delete what is old, and copy or replace a SQLite database."""
+"""Database maintenance: clean up after cancellations and crashes, purge old data, and back up or restore SQLite."""
 
 from __future__ import annotations
 
@@ -40,12 +40,15 @@ from recovery.storage.transactions import Transactions, Work
 
 R = TypeVar("R")
 REST: Final = 15.0
-"""After each transaction, `purge` leaves the database to others for this many times as long."""
+"""How long `purge` sleeps after each transaction, as a multiple of that transaction's duration."""
 REST_WHEN_BEHIND: Final = 1.0
-"""With less, SQLite's other writers get too little of its one lock, and tasks wait for seconds."""
+"""The shorter sleep factor that replaces `REST` when `purge` has fallen behind.
+
+A lower value would starve other writers of SQLite's single write lock, and delay tasks by seconds.
+"""
 REST_FOR_RECEIPTS: Final = 1.0
 BEHIND_SECONDS: Final = 120.0
-"""`purge` is behind while it deletes tasks that it could have deleted this long ago."""
+"""`purge` counts as behind if the tasks that it is deleting have been eligible for deletion for longer than this."""
 T = TypeVar("T")
 
 
@@ -57,7 +60,7 @@ def purge(transactions: Transactions, settings: Settings, report: Callable[[int]
 
 
 def purge_briefly(transactions: Transactions, settings: Settings, seconds: float) -> bool:
-    """Purge for about this long at most. Return False if that was not enough."""
+    """Purge old data for at most about `seconds`. Return False if the time ran out before the purge was complete."""
     until = time.monotonic() + seconds
     purge_tasks(transactions, settings, lambda _: None, yields=True, until=until)
     purge_receipts_and_workers(transactions, settings, until=until)
@@ -72,14 +75,15 @@ def purge_tasks(
     yields: bool = False,
     until: float = math.inf,
 ) -> int:
-    """Delete old tasks, and return their number. If it `yields`, it stops when another process is doing the same.
+    """Delete old tasks in batches, and return how many were deleted.
 
-    `until` is when to stop in any case, by the monotonic clock.
+    If `yields` is true, stop as soon as another process is found to be purging too. `until` is a deadline in
+    `time.monotonic()` seconds.
     """
     deleted = delete_early(transactions, settings, until=until)
     after: int | None = 0
     while after is not None and time.monotonic() < until:
-        purged, seconds = _timed(transactions, settings, RetentionRepository.delete_after, after)
+        purged, seconds = _timed_write(transactions, settings, RetentionRepository.delete_after, after)
         deleted += purged.deleted
         report(deleted)
         after = None if yields and purged.has_rival else purged.after
@@ -89,13 +93,16 @@ def purge_tasks(
 
 
 def delete_early(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> int:
-    """Delete the tasks whose `keep` has ended, and return their number. If none is due, this only reads."""
+    """Delete the tasks whose `keep` period has passed, and return how many were deleted.
+
+    If there are no such tasks, no write transaction is opened.
+    """
     if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
         return 0
     deleted = 0
     after: Position | None = Position()
     while after is not None and time.monotonic() < until:
-        (count, after), seconds = _timed(transactions, settings, RetentionRepository.delete_early, after)
+        (count, after), seconds = _timed_write(transactions, settings, RetentionRepository.delete_early, after)
         deleted += count
         if after is not None:
             time.sleep(seconds * REST_WHEN_BEHIND)
@@ -105,26 +112,26 @@ def delete_early(transactions: Transactions, settings: Settings, *, until: float
 
 
 def purge_receipts_and_workers(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> None:
-    """Delete old receipts, which reads all of them, and forget old workers."""
+    """Delete old receipts and old worker records. This scans the whole receipts table."""
     last: str | None = ""
     while last is not None and time.monotonic() < until:
-        last, seconds = _timed(transactions, settings, RetentionRepository.delete_receipts_after, last)
+        last, seconds = _timed_write(transactions, settings, RetentionRepository.delete_receipts_after, last)
         if last is not None:
             time.sleep(seconds * REST_FOR_RECEIPTS)
     transactions.write(lambda connection: WorkerRepository(Unit(connection, settings)).forget_old())
 
 
-def _timed(
+def _timed_write(
     transactions: Transactions, settings: Settings, method: Callable[[RetentionRepository, Any], R], after: Any
 ) -> tuple[R, float]:
-    """Run a method in a transaction. Return its answer, and for how many seconds others may have waited for it."""
+    """Call a `RetentionRepository` method in a write transaction. Return its result and the duration in seconds."""
     began_at = time.monotonic()
     answer = transactions.write(lambda connection: method(RetentionRepository(Unit(connection, settings)), after))
     return answer, time.monotonic() - began_at if settings.clock is None else 0.0
 
 
 def restored(connection: sa.Connection, settings: Settings) -> None:
-    """Make every claim from before the restore invalid."""
+    """Invalidate all claims in a database that has just been restored from a backup."""
     RetentionRepository(Unit(connection, settings)).end_claims()
 
 
@@ -132,11 +139,14 @@ def backup(engine: sa.Engine, file: str | PathLike[str]) -> None:
     """Write a copy of a SQLite database to a new file."""
     if engine.dialect.name != "sqlite":
         raise Misconfigured("Only a SQLite database can be backed up this way. For PostgreSQL, use pg_dump.")
-    _translated(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
+    _translate_errors(engine, lambda: sqlite_copies.write_copy(engine, Path(file)))
 
 
 def backup_any_release(url: str, file: str | PathLike[str], table_prefix: str) -> None:
-    """The same without a `Queue`, which cannot be opened before the upgrade that the backup is for."""
+    """Back up the SQLite database at `url`, whichever release created its schema.
+
+    This works without a `Queue`, which cannot open an older schema, so a backup can be made before an upgrade.
+    """
     engine = backends.open_engine(url)
     try:
         if not _has_tables(engine, table_prefix):
@@ -147,7 +157,7 @@ def backup_any_release(url: str, file: str | PathLike[str], table_prefix: str) -
 
 
 def _has_tables(engine: sa.Engine, table_prefix: str) -> bool:
-    return bool(_translated(engine, lambda: sa.inspect(engine).has_table(tables(table_prefix).version.name)))
+    return bool(_translate_errors(engine, lambda: sa.inspect(engine).has_table(tables(table_prefix).version.name)))
 
 
 def restore(
@@ -157,11 +167,11 @@ def restore(
     table_prefix: str = "",
     report: Callable[[str], object] = log.info,
 ) -> None:
-    """Replace a SQLite database by a copy that `Queue.backup` has made.
+    """Replace a SQLite database with a backup that `Queue.backup` made.
 
-    Running tasks can then be claimed again, and every claim from before is invalid for ever. Without a URL, this is the
-    database that `Queue.open()` uses. Raises Busy while any process has the database open. The copy of an earlier
-    release is upgraded, with progress to `report`.
+    Tasks that were running become claimable again, and all earlier claims become permanently invalid. If `url` is None,
+    the default database of `Queue.open()` is replaced. A backup from an earlier release is upgraded, and `report`
+    receives the progress messages. Raises Busy if any process has the database open.
     """
     target = backends.parse_url(url_or_default(url))
     if target.get_backend_name() != "sqlite":
@@ -174,7 +184,7 @@ def restore(
     if not os.access(path.parent, os.W_OK | os.X_OK):
         raise Misconfigured(f"The folder {path.parent} does not exist, or cannot be written to.")
     with tempfile.TemporaryDirectory(prefix=".recovery-", dir=path.parent) as folder:
-        # Everything is prepared in a copy of the copy, so that the database changes at once or not at all.
+        # Prepare a temporary copy of the backup, so that the database is replaced atomically.
         prepared = target.set(database=str(Path(folder) / "prepared.db"), query={})
         sqlite_copies.copy_file(target, Path(file), Path(folder) / "prepared.db")
         _prepare(prepared, table_prefix, report)
@@ -182,7 +192,7 @@ def restore(
 
 
 def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) -> None:
-    """Upgrade a copy to this release, and end all claims in it."""
+    """Prepare a copy of a backup for use: migrate it to the current schema, and invalidate all of its claims."""
     engine = backends.open_engine(url)
     try:
         has_tables = _has_tables(engine, table_prefix)
@@ -199,8 +209,8 @@ def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) ->
         engine.dispose()
 
 
-def _translated(engine: sa.Engine, work: Callable[[], Any]) -> Any:
-    """Raise errors of the database as errors of the contract."""
+def _translate_errors(engine: sa.Engine, work: Callable[[], Any]) -> Any:
+    """Call `work` and return its result, translating database driver errors to this package's exceptions."""
     try:
         return work()
     except Exception as error:
@@ -210,15 +220,19 @@ def _translated(engine: sa.Engine, work: Callable[[], Any]) -> Any:
 
 
 def sweep(transactions: Transactions, settings: Settings) -> None:
-    """Cancel open calls whose caller has ended, wake suspended tasks that have no open call, and pass on keys."""
+    """Complete the follow-up work that was left undone when tasks ended.
+
+    This cancels open calls whose caller has ended, wakes suspended tasks that have no open calls, and passes each
+    abandoned key to the next task that waits for it.
+    """
 
     def callers(connection: sa.Connection) -> CallerRepository:
         return CallerRepository(Unit(connection, settings))
 
-    def in_batches(find: Work[Sequence[T]], mend: Callable[[Sequence[T], sa.Connection], None]) -> None:
+    def in_batches(find: Work[Sequence[T]], repair: Callable[[Sequence[T], sa.Connection], None]) -> None:
         overlooked = transactions.read(find, by_index=True)
         for first in range(0, len(overlooked), CALLERS_MAX):
-            transactions.write(partial(mend, overlooked[first : first + CALLERS_MAX]), repeatable=True)
+            transactions.write(partial(repair, overlooked[first : first + CALLERS_MAX]), repeatable=True)
 
     ended = transactions.read(lambda connection: callers(connection).ended_with_open_calls(), by_index=True)
     cancel_calls(Units(transactions, settings), ended, None)
@@ -233,15 +247,19 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
 
 
 def expire_late_holders(transactions: Transactions, settings: Settings) -> None:
-    """End the late tasks that claims have passed over, by waiting in line with the senders of their keys.
+    """Expire the tasks that hold a key and are past their deadline.
 
-    An expired lease is left to claims, because its worker may be about to resume the task after an outage.
+    Claims skip such a task while a sender has locked its key. This function waits for the lock instead.
+
+    Tasks that only have an expired lease are left for the next claim, because their worker may be about to resume them
+    after an outage.
     """
     units = Units(transactions, settings)
 
     def end(task_id: str, unit: Unit) -> None:
         ClaimRepository(unit).update_if_overdue(task_id)
 
-    with suppress(Busy, StatementFailed):  # One long transaction may have locked them all. Claims also try them.
+    # Give up if a lock is busy: one long transaction may hold them all, and claims will retry.
+    with suppress(Busy, StatementFailed):
         for task_id in units.read(lambda unit: KeyRepository(unit).late_holders(OVERDUE_MAX), by_index=True):
             units.write(partial(end, task_id), repeatable=True, row_lock_seconds=IN_LINE_MS / 1000)

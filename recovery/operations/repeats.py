@@ -1,4 +1,4 @@
-"""Fold what a loop has repeated, so that the story of a long task fits on a screen."""
+"""Collapse repeated sequences in a task's timeline or step list, so that a long loop fits on one screen."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 ROUND_ITEMS_MAX: Final = 12
 ROUNDS_MIN: Final = 4
-"""The first and the last round are shown, so fewer are not worth folding."""
+"""The minimum number of loop iterations worth collapsing. The first and last iterations are always shown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Repeats(Generic[T]):
-    """Stands for `items`, which repeat the round before them `count` times."""
+    """A placeholder for collapsed loop iterations. `items` are the hidden items, which make up `count` iterations."""
 
     items: Sequence[T]
     count: int
@@ -25,9 +25,9 @@ class Repeats(Generic[T]):
 
 
 def folded(items: Sequence[T], likeness: Callable[[T], Hashable]) -> Iterator[T | Repeats[T]]:
-    """Yield the items, with `Repeats` between the first and the last round of each loop.
+    """Yield the items, replacing all but the first and last iteration of each loop with a `Repeats` placeholder.
 
-    Items are alike if `likeness` returns the same for them.
+    Two items count as equal if the key function `likeness` returns the same value for both.
     """
     keys = list(map(likeness, items))
     start = 0

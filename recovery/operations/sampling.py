@@ -1,8 +1,11 @@
-"""Read the newest tasks in full, and older ones ever more thinly.
+"""Sample the tasks table for statistics: read all of the newest tasks, and progressively fewer of the older ones.
 
-An index or a counter of done tasks would slow down every `finish`. The cost of such a sample grows with the logarithm
-of the table's size. Row numbers need care: a sender may store the same few tasks for each order, and on PostgreSQL each
-duplicate message leaves a gap.
+The cost of sampling grows only with the logarithm of the table's size. The alternative, an index or a counter for done
+tasks, would slow down every `finish`.
+
+Picking every nth row number would give a biased sample, for two reasons. Senders often create tasks in a repeating
+pattern, such as the same few tasks for each order. And on PostgreSQL, each duplicate message leaves a gap in the
+numbers.
 """
 
 from __future__ import annotations
@@ -24,14 +27,20 @@ from recovery.storage.schema import Tables
 
 PRIME: Final = 2_147_483_647
 GOLDEN_STEP: Final = 1_327_217_885
-"""`PRIME` divided by the golden ratio. Its multiples spread evenly, and fall in step with no regular pattern."""
+"""The multiplier for hashing row numbers, which is `PRIME` divided by the golden ratio.
+
+Its multiples modulo `PRIME` are evenly spread, and do not line up with any periodic pattern in the tasks.
+"""
 FIRST_STRIDE: Final = 8
 THINNING: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """Some tasks, each of which stands for `weight` tasks. A thin sample can have the same task more than once."""
+    """A subset of the tasks, in which each row represents `weight` tasks.
+
+    A sparse sample can contain the same task more than once.
+    """
 
     source: sa.FromClause
     is_chosen: sa.ColumnElement[bool]
@@ -39,18 +48,19 @@ class Sample:
     is_estimate: bool
 
     def restrict(self, rows: Any) -> sa.Select[Any]:
-        """Limit a query of tasks to this sample, and add the column `weight`."""
+        """Restrict a query on the tasks table to this sample, and add a `weight` column."""
         weighted: sa.Select[Any] = rows.add_columns(self.weight.label("weight"))
         return weighted.select_from(self.source).where(self.is_chosen)
 
 
 class Sampler(Repository):
-    """Chooses tasks by their numbers."""
+    """Builds samples of the tasks table from ranges of row numbers."""
 
     def samples(self, first: int, last: int, exact_count: int, probe_count: int) -> Iterator[Sample]:
-        """Yield samples that together stand for all tasks from `first` to `last`.
+        """Yield samples that together represent all tasks with row numbers from `first` to `last`.
 
-        The newest `exact_count` are read in full. After that, each sample has `probe_count` tasks.
+        The first sample contains all of the newest `exact_count` tasks. Each further sample picks about `probe_count`
+        tasks from an older and larger range.
         """
         tasks = self.tables.tasks
         bottom = first
@@ -68,19 +78,25 @@ class Sampler(Repository):
 
 
 def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sample:
-    """Return all tasks that meet a condition."""
+    """Return an exact sample, which contains every task that meets the condition with a weight of 1."""
     return Sample(tasks, condition, sa.literal_column("1", sa.Integer), is_estimate=False)
 
 
 def _probes(bottom: int, top: int, stride: int) -> list[int]:
-    """Pick one number from each block of `stride`. They stay the same from call to call, so charts stand still."""
+    """Pick one row number from each block of `stride` numbers between `bottom` and `top`.
+
+    The choice is deterministic, so that charts do not jitter between refreshes.
+    """
     blocks = range(bottom // stride, top // stride + 1)
     numbers = (block * stride + block * GOLDEN_STEP % PRIME * stride // PRIME for block in blocks)
     return [number for number in numbers if bottom <= number <= top]
 
 
 def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Each probe finds the last task up to its number. One before a gap is found more often, and so weighs less."""
+    """Return a sparse sample that contains, for each probe number, the nearest task at or below that number.
+
+    A task that precedes a gap in the numbers is more likely to be picked, so it gets a proportionally lower weight.
+    """
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
@@ -93,30 +109,39 @@ def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) ->
 
 
 def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement[bool]:
-    """Choose about this share of all numbers."""
+    """Return a condition that is true for roughly the fraction `share` of all row numbers, evenly spread."""
     return number % PRIME * GOLDEN_STEP % PRIME < round(share * PRIME)
 
 
 def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
-    """Select the lowest and the highest number. Each takes one look at the index."""
+    """Return subqueries for the lowest and the highest task row number. Each needs only one index lookup."""
     return [sa.select(end(tasks.c.number)).scalar_subquery() for end in (sa.func.min, sa.func.max)]
 
 
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
-    """Whether a task is for a worker: not a question, an event, a wait for one, or a result that a person recorded."""
+    """Return a condition that is true for the tasks that workers run.
+
+    It excludes questions, events, waits for events, and tasks whose result a person recorded.
+    """
     is_done_on_receipt = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Select when the first run of a task began, if it has ended and left the task open. Otherwise, select NULL."""
+    """Return a subquery for the time at which a task was first claimed, according to the journal.
+
+    The value is NULL unless that first run has ended and left the task open, as a retry or a wait does.
+    """
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
     return first_by(runs.correlate(tables.tasks), journal.c.fence).scalar_subquery()
 
 
 def first_due_at(tables: Tables) -> sa.ColumnElement[float]:
-    """Select when a task arrived. After a retry, a pause or a wait, only the time of its receipt is still known."""
+    """Return an expression for the time at which a task first became claimable.
+
+    A retry, a pause or a wait overwrites that time. The time at which the task was received is then used instead.
+    """
     tasks = tables.tasks
     return sa.case(
         (tasks.c.available_at <= tasks.c.received_at, tasks.c.available_at),  # The usual case needs no lookup.

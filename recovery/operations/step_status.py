@@ -1,4 +1,4 @@
-"""How the steps of a task stand, for `explain`. Of a long value, only the start is read."""
+"""Describe the status of a task's steps for `explain`. Long values are truncated when they are read."""
 
 from __future__ import annotations
 
@@ -31,16 +31,20 @@ ANEW: Final = "anew"
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """A step of a task, or one of its calls. `target` is the queue, the person, the function or the event.
+    """The status of one step of a task, or of one call within a step.
 
-    `at` is when the call or question ended, or when the sleep ends. `question` and `answer` have the first 200
-    characters, and `by` is who answered. For a step after the one that has failed the task, `in_retry` is `kept` or
-    `anew`. A negative `step` is one that this retry has kept, and not yet reached. `remarks` say where a later run
-    differed. `comment` has the first 200 characters of what was written beside the answer.
-
-    `taken_at` is when the step was stored. `value` is the start of the JSON that `once` has stored, or of a call's
-    result or reason. `label` is a call's title, or else the start of its prompt or the name of its function.
-    For a wait, it names the sender of the event.
+    - `step`: the step's number. It is negative for a step that this retry has kept, but not yet reached.
+    - `target`: the queue, person, function or event that the step refers to.
+    - `at`: when the call or question ended, or when the sleep ends.
+    - `question`, `answer`, `comment`: the first 200 characters of the question, its answer and the answer's comment.
+    - `by`: the person who answered.
+    - `in_retry`: set for the steps after the one that failed the task. It is `kept` if a retry would keep the step, and
+      `anew` if a retry would repeat it.
+    - `remarks`: notes on how a later run differed from the stored step.
+    - `taken_at`: when the step was stored.
+    - `value`: the beginning of the JSON that `once` stored, or of a call's result or failure reason.
+    - `label`: a call's title, or else the beginning of its prompt or the name of its function. For an event wait, the
+      label names the event's sender.
     """
 
     step: int
@@ -79,7 +83,7 @@ class StepStatus:
 
 
 def as_status(row: StepCallRow) -> StepStatus:
-    """Return the record of such a row."""
+    """Convert a step's database row to a `StepStatus`."""
     is_answered = row.result is not None and row.state == states.DONE
     return StepStatus(
         step=row.step,
@@ -95,7 +99,9 @@ def as_status(row: StepCallRow) -> StepStatus:
         comment=row.comment and shortened(row.comment, TEXT_CHARACTERS),
         taken_at=row.taken_at,
         value=_start_of(row.value_start or row.result_start),
-        label=_sender_in(row.payload_start) if row.kind == StepKind.WAIT else row.title or _asked_in(row.payload_start),
+        label=_sender_label(row.payload_start)
+        if row.kind == StepKind.WAIT
+        else row.title or _label_from_payload(row.payload_start),
     )
 
 
@@ -103,32 +109,34 @@ def _start_of(value: str | None) -> str | None:
     return value if value is None or len(value) <= TEXT_CHARACTERS else f"{value[: TEXT_CHARACTERS - 1]}…"
 
 
-def _sender_in(wait_payload: str | None) -> str | None:
+def _sender_label(wait_payload: str | None) -> str | None:
     payload = decoded(wait_payload or "null")
     return f"from {payload['sender']}" if isinstance(payload, dict) else None
 
 
-def _asked_in(payload_start: str | None) -> str | None:
+def _label_from_payload(payload_start: str | None) -> str | None:
     payload = decoded(payload_start or "null")
     function = function_of(payload)
     return asked_text(payload) if function is None else f"{function}()"
 
 
 def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: RetryPlan | None) -> tuple[StepStatus, ...]:
-    """Return the records of such rows, with what was noted about each, and what a retry would do with it."""
+    """Convert step rows to `StepStatus` objects, adding the journal's remarks and whether a retry keeps each step."""
     remarks: dict[int, list[str]] = defaultdict(list)
     for note in notes:
         if note.kind in REMARKS:
             remarks[note.step].append(REMARKS[note.kind])
-    fates = {} if plan is None else dict.fromkeys(plan.kept, KEPT) | dict.fromkeys(plan.anew, ANEW)
+    retry_actions = {} if plan is None else dict.fromkeys(plan.kept, KEPT) | dict.fromkeys(plan.anew, ANEW)
     return tuple(
-        replace(as_status(row), in_retry=fates.get(row.step), remarks=() if row.item else tuple(remarks[row.step]))
+        replace(
+            as_status(row), in_retry=retry_actions.get(row.step), remarks=() if row.item else tuple(remarks[row.step])
+        )
         for row in rows
     )
 
 
 def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepStatus]:
-    """Yield the calls, at any depth, that a retry would repeat although they had begun their only attempt."""
+    """Yield the calls, at any depth, that a retry would repeat although their only allowed attempt had started."""
     uncertain = {call.task_id for call in plan.uncertain_calls()}
     for caller in plan.walk():
         if any(call.task.task_id in uncertain for call in caller.calls):
@@ -136,19 +144,22 @@ def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepSta
 
 
 def step_lines(steps: Sequence[StepStatus]) -> Iterator[str]:
-    """Yield a line for each step and call, with the repeats of a loop folded."""
+    """Yield a display line for each step and call, with repeated loop iterations collapsed."""
     groups = [list(group) for _, group in groupby(steps, lambda status: status.step)]
-    cells = len(str(max((status.step for status in steps), default=0)))
-    for items in folded(groups, _likeness):
+    width = len(str(max((status.step for status in steps), default=0)))
+    for items in folded(groups, _comparison_key):
         if isinstance(items, Repeats):
             first, last = (step_title(items.items[place][0].step) for place in (0, -1))
             yield f"{items}, from {first} to {last}"
         else:
-            yield from _lines_of_step(items, cells)
+            yield from _lines_of_step(items, width)
 
 
-def _likeness(items: Sequence[StepStatus]) -> Hashable:
-    """Steps are alike whatever their values, but not if a person has answered differently or a run has differed."""
+def _comparison_key(items: Sequence[StepStatus]) -> Hashable:
+    """Return the key by which steps are compared to detect a loop.
+
+    The key ignores stored values, but includes answers and remarks, so that steps which differ in these stay visible.
+    """
     return frozenset(
         (
             item.step < 0,
@@ -165,10 +176,13 @@ def _likeness(items: Sequence[StepStatus]) -> Hashable:
     )
 
 
-def _lines_of_step(items: Sequence[StepStatus], cells: int) -> Iterator[str]:
-    """Many calls are counted, and only the first that are not done are named."""
+def _lines_of_step(items: Sequence[StepStatus], width: int) -> Iterator[str]:
+    """Yield the display lines for one step.
+
+    A step with many calls gets a summary by state, followed by only the first few calls that are not done.
+    """
     first = items[0]
-    place = f"{first.step:>{cells}}" if first.step > 0 else step_title(first.step)
+    place = f"{first.step:>{width}}" if first.step > 0 else step_title(first.step)
     start = place if first.taken_at is None else f"{place}  {_clock_time(first.taken_at)}"
     if len(items) > CALLS_SHOWN_MAX:
         counts = Counter(item.state or "purged" for item in items)
@@ -176,8 +190,8 @@ def _lines_of_step(items: Sequence[StepStatus], cells: int) -> Iterator[str]:
         yield f"{start}  {name}{len(items)} calls: {', '.join(f'{n} {state}' for state, n in counts.items())}"
         items = [item for item in items if item.state != states.DONE][:CALLS_SHOWN_MAX]
     yield from (f"{start}  {item}" for item in items)
-    fate = {KEPT: "a retry keeps it", ANEW: "a retry repeats it"}.get(first.in_retry or "")
-    yield from (f"{' ' * len(place)}  ({text})" for text in (*first.remarks, fate) if text)
+    retry_note = {KEPT: "a retry keeps it", ANEW: "a retry repeats it"}.get(first.in_retry or "")
+    yield from (f"{' ' * len(place)}  ({text})" for text in (*first.remarks, retry_note) if text)
 
 
 def _clock_time(seconds: float) -> str:
@@ -185,7 +199,7 @@ def _clock_time(seconds: float) -> str:
 
 
 def waiting_for(steps: Sequence[StepStatus]) -> str:
-    """Say what a suspended task waits for."""
+    """Return a sentence that describes what a suspended task is waiting for."""
     calls = [status for status in steps if status.state in states.TASK_OPEN]
     if not calls:
         return "its calls have ended; a worker or the service wakes it within a minute"

@@ -1,4 +1,4 @@
-"""Count what arrives and ends in each queue, and how each task function fares (clause 8.18). Nothing is changed."""
+"""Read-only statistics on each queue's throughput, and on each function's outcomes and run times (clause 8.18)."""
 
 from __future__ import annotations
 
@@ -32,21 +32,21 @@ MINUTE: Final = 60
 HOUR: Final = 3_600
 WAITS: Final = (Kind.SUSPENDED.value, Kind.SLEPT.value)
 DELETED_RUNS_PER_MINUTE_MAX: Final = 20
-"""How many of each minute's deleted runs count towards a function's usual time."""
+"""The maximum number of deleted tasks per minute to include when computing a function's usual run time."""
 BACKLOGS_MAX: Final = 3
-"""Of how many long backlogs the start is read in full."""
+"""The maximum number of long backlogs for which the tasks near the front are read exactly instead of sampled."""
 
 
 @dataclass(slots=True)
 class Runs:
-    """The ended tasks of a function. `seconds` has the run times of the done ones that were read."""
+    """Statistics on one function's ended tasks. `seconds` lists the run times of the successful tasks sampled."""
 
     done: float = 0
     failed: float = 0
     seconds: list[float] = field(default_factory=list)
 
     def add(self, row: Any) -> None:
-        """Count a task of a sample."""
+        """Add a sampled task to the statistics, according to its weight."""
         if row.state == states.DONE:
             self.done += row.weight
             self.seconds.append(max(0.0, row.seconds))
@@ -54,23 +54,23 @@ class Runs:
             self.failed += row.weight
 
     def stats(self, function: str, *, is_estimate: bool) -> FunctionStats:
-        """Return the figures for `Workload.functions`."""
+        """Convert these statistics to an entry for `Workload.functions`."""
         times = (self.percentile(50), self.percentile(95))
         return FunctionStats(function, round(self.done), round(self.failed), *times, is_estimate)
 
     def percentile(self, percent: int) -> float | None:
-        """Return the run time that so many percent did not exceed."""
+        """Return the given percentile of the run times, or None if there are no run times."""
         return sorted(self.seconds)[math.ceil(percent / 100 * len(self.seconds)) - 1] if self.seconds else None
 
 
 def workload(connection: sa.Connection, settings: Settings) -> Workload:
-    """Return the flows of the last minute, and the task functions of the last hour."""
+    """Return each queue's throughput over the last minute, and each function's statistics over the last hour."""
     unit = Unit(connection, settings)
     return WorkloadRepository(unit).workload(WorkerRepository(unit).seen())
 
 
 class WorkloadRepository(Repository):
-    """Reads a sample of the tasks as of one moment."""
+    """Computes workload statistics from a sample of the tasks, all against the same timestamp."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -80,7 +80,7 @@ class WorkloadRepository(Repository):
         self.last_number: int = row[2] or 0
 
     def workload(self, workers: Sequence[WorkerStatus]) -> Workload:
-        """See `Queue.workload`."""
+        """Return the queue and function statistics for `Queue.workload`."""
         arrived, ended, is_estimate = self._last_minute()
         queues = []
         for name in sorted({*arrived, *(name for worker in workers if worker.is_alive for name in worker.queues)}):
@@ -94,12 +94,19 @@ class WorkloadRepository(Repository):
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
-        """For each queue in which `keep` has deleted tasks within the retention, when the last of them had ended."""
+        """Maps each queue to the end time of its most recent task that was deleted early because of `keep`.
+
+        Queues with no such task within the retention period are omitted.
+        """
         latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
 
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
-        """Count the arrivals and endings of each queue. If any come from a sample, it may have missed others too."""
+        """Count the tasks that arrived and ended in each queue during the last minute.
+
+        Return the two mappings, and whether they are estimates. If any counted task came from a sparse sample, all
+        counts are estimates, because the sample may have missed tasks in other queues too.
+        """
         tasks = self.tables.tasks
         since = self.now - MINUTE
         due_at = first_due_at(self.tables)
@@ -122,7 +129,10 @@ class WorkloadRepository(Repository):
         return arrived, ended, is_estimate
 
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
-        """Return the longest run of each done task, of any age, by queue and function. A workflow has several."""
+        """Return the run times of a sample of successful tasks of any age, grouped by queue and function.
+
+        A workflow runs several times, between its waits. Only its longest run is included.
+        """
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_run = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.kind.in_(WAITS))
@@ -138,12 +148,12 @@ class WorkloadRepository(Repository):
         return dict(usual)
 
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return the summaries of the tasks that `keep` has deleted in these queues, by function and minute."""
+        """Return per-function, per-minute summaries of the tasks that were deleted early because of `keep`."""
         affected = [queue for queue in queues if queue in self.deleted_until]
         return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
 
     def done_counts(self, seconds: float) -> dict[tuple[str, str | None], float]:
-        """Count the tasks that were done in the last seconds, by queue and function, with deleted ones."""
+        """Count the tasks that succeeded in the last `seconds`, by queue and function, including deleted tasks."""
         tasks = self.tables.tasks
         counts = defaultdict[tuple[str, str | None], float](float)
         for _, row in self._ended(self._samples, tasks.c.state == states.DONE, tasks.c.ended_at > self.now - seconds):
@@ -156,7 +166,7 @@ class WorkloadRepository(Repository):
         tasks = self.tables.tasks
         is_recent = tasks.c.ended_at > self.now - HOUR
         is_bad = in_state(tasks, *states.TASK_BAD_ENDS)
-        # Failures are rare, so a sample would miss them. They have an index.
+        # Failures are rare, so a sample would miss them. Read them all through their index.
         some_failures = sa.select(tasks.c.number).where(is_bad, is_recent).limit(EXACT_TASKS + 1).subquery()
         are_few = self.execute(sa.select(sa.func.count()).select_from(some_failures)).scalar_one() <= EXACT_TASKS
         rows = list(self._ended([complete_sample(tasks, is_bad)], is_recent)) if are_few else []
@@ -181,12 +191,18 @@ class WorkloadRepository(Repository):
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def exact_count(self, share: float) -> int:
-        """Return how many tasks to read in full, to find enough of a kind that makes up this share of them."""
+        """Return how many tasks to read exactly, when only the fraction `share` of them is of interest.
+
+        The smaller the fraction, the more tasks are read, up to `EXACT_FACTOR_MAX` times the usual number.
+        """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
-        """Tasks end at the start of a backlog, however long it is. So a new sample begins at the running ones."""
+        """Samples that cover all tasks, and that are exact for the newest tasks and near the running tasks.
+
+        In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
+        """
         tasks = self.tables.tasks
         tops = [self.last_number]
         if self.last_number - self.first_number >= EXACT_TASKS:
@@ -200,7 +216,11 @@ class WorkloadRepository(Repository):
         return self.samples_from(tops, EXACT_TASKS)
 
     def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
-        """Return samples of all tasks up to the first of these falling numbers. Each begins a range read in full."""
+        """Return samples that cover all tasks up to the row number `tops[0]`.
+
+        `tops` lists row numbers in descending order. At each of them, `exact_count` tasks are read exactly, and older
+        tasks are sampled more and more sparsely until the next number in `tops`.
+        """
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])
         return [sample for top, below in ranges for sample in sampler.samples(below + 1, top, exact_count, SAMPLES)]

@@ -1,1 +1,1 @@
-"""Coding agents as handlers."""
+"""Run coding agents, such as Claude Code and Codex, as task handlers."""

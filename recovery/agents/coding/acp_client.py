@@ -1,8 +1,8 @@
-"""Run one turn of an agent that speaks the Agent Client Protocol: `python acp_client.py [OPTIONS] -- COMMAND`.
+"""Run one turn of an Agent Client Protocol (ACP) agent: `python acp_client.py [OPTIONS] -- COMMAND`.
 
-The protocol needs a client at the other end of the agent's pipes, so the client runs under the supervisor and outlives
-the worker too. It reads the prompt from standard input, and prints the events that `reports.read_acp` reads. To start
-quickly, it imports nothing of `recovery`.
+The protocol needs a client that stays connected to the agent's pipes. This client therefore runs under the supervisor,
+where it survives a worker crash along with the agent. It reads the prompt from standard input, and prints events for
+`reports.read_acp` to parse. To start quickly, it does not import the `recovery` package.
 """
 
 from __future__ import annotations
@@ -29,28 +29,34 @@ POLL_SECONDS: Final = 0.05
 START_SECONDS: Final = 120.0
 """How long an agent may take to open a session. `npx` may have to download it first."""
 TOOLS_SECONDS: Final = 20.0
-"""How long the prompt waits until the agent has listed our tools. Some agents would begin without them."""
+"""How long to wait for the agent to list the `recovery mcp` tools before sending the prompt.
+
+Some agents would otherwise start the turn without the tools.
+"""
 EXIT_SECONDS: Final = 2.0
 """How long an agent may take to save its session and exit."""
 NO_SESSION: Final = "The session cannot be loaded"
-"""As in the profile, which then starts a new session."""
+"""The error prefix that makes the worker start a new session. It must match `no_session` in `acp.PROFILE`."""
 OUR_TOOL: Final = re.compile(r"((mcp__)?recovery__|recovery: )[a-z]+(_[a-z]+)*")
 Opened: TypeAlias = schema.NewSessionResponse | schema.LoadSessionResponse | schema.ResumeSessionResponse
 
 
 class CannotStart(Exception):
-    """The agent lacks something that this turn needs."""
+    """Raised if the agent does not support the protocol version, mode or session loading that the turn needs."""
 
 
 class Client:
-    """Receives the agent's updates, and answers its requests for permission. It offers no files and no terminal."""
+    """Handles the agent's session updates and permission requests. It provides no file system or terminal access."""
 
     def __init__(self, allowed_kinds: list[str], *, has_tools: bool) -> None:
         self._allowed_kinds = allowed_kinds
         self._has_tools = has_tools
         self._calls: dict[str, dict[str, Any]] = {}
         self.session: str | None = None
-        """None until the prompt is sent: an agent that loads a session first repeats its history."""
+        """The session id, or None until the prompt is sent.
+
+        Updates are ignored while this is None, because an agent replays its history when it loads a session.
+        """
         self.is_cancelled = False
 
     async def session_update(self, session_id: str, update: Any, **_: Any) -> None:
@@ -69,10 +75,13 @@ class Client:
     async def request_permission(
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
     ) -> schema.RequestPermissionResponse:
-        """Choose only an option that holds once: agents write the others into the user's configuration."""
+        """Allow or reject a tool call that the agent wants to make.
+
+        Only one-time options are chosen, because agents save permanent choices in the user's configuration.
+        """
         call = self._merge_call(tool_call)
         offered = {option.kind: option for option in reversed(options)}
-        # The title of a command is the model's own text, so the title alone proves nothing.
+        # The model writes a command's title, so the title alone cannot identify one of our tools.
         is_ours = self._has_tools and call["kind"] == "other" and OUR_TOOL.fullmatch(call["title"])
         choice = offered.get("allow_once") if is_ours or call["kind"] in self._allowed_kinds else None
         if choice is None:
@@ -84,17 +93,17 @@ class Client:
         return schema.RequestPermissionResponse(outcome=outcome)
 
     def _merge_call(self, update: schema.ToolCallUpdate) -> dict[str, Any]:
-        """Return the kind and title of a tool call. An update has only the fields that have changed."""
+        """Merge a partial update into the stored kind and title of a tool call, and return them."""
         call = self._calls.setdefault(update.tool_call_id, {"kind": "other", "title": ""})
-        is_news = update.title not in (None, call["title"])
+        has_new_title = update.title not in (None, call["title"])
         call.update(kind=update.kind or call["kind"], title=update.title or call["title"])
-        if is_news:
+        if has_new_title:
             emit("tool", **call)
         return call
 
 
 class Turn:
-    """Opens a session, and sends one prompt."""
+    """Opens a session with the agent, and sends one prompt."""
 
     def __init__(self, options: argparse.Namespace, process: asyncio.subprocess.Process) -> None:
         self._options = options
@@ -104,30 +113,32 @@ class Turn:
         self._stage = "start"
 
     async def run(self, prompt: str) -> int:
-        """Return the exit code. SIGTERM cancels the turn."""
+        """Run the turn, and return the exit code for this process. SIGTERM or SIGINT cancels the turn."""
         client = self._client
         process = self._process
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, setattr, client, "is_cancelled", True)
-        talk = asyncio.create_task(self._talk(prompt))
-        # The end of its output would not show that it has died: a process that it started may hold the pipe.
-        await wait_until(lambda: talk.done() or client.is_cancelled or process.returncode is not None, float("inf"))
+        prompt_task = asyncio.create_task(self._send_prompt(prompt))
+        # Poll the exit code instead of waiting for EOF, because the agent's subprocesses may keep the pipe open.
+        await wait_until(
+            lambda: prompt_task.done() or client.is_cancelled or process.returncode is not None, float("inf")
+        )
         if client.is_cancelled:
             if client.session is not None:
                 with suppress(ConnectionError):
                     await self._agent.cancel(session_id=client.session)
-                await wait_until(talk.done, EXIT_SECONDS)
+                await wait_until(prompt_task.done, EXIT_SECONDS)
             return 128 + signal.SIGTERM
-        await wait_until(talk.done, EXIT_SECONDS)
+        await wait_until(prompt_task.done, EXIT_SECONDS)
         with suppress(ConnectionError):
             await self._agent.close()
-        is_answered = await talk
+        is_answered = await prompt_task
         cast("asyncio.StreamWriter", process.stdin).close()
         await wait_until(lambda: process.returncode is not None, EXIT_SECONDS)
         code = process.returncode or 1
         return 0 if is_answered else code if code > 0 else 128 - code
 
-    async def _talk(self, prompt: str) -> bool:
+    async def _send_prompt(self, prompt: str) -> bool:
         try:
             session = await asyncio.wait_for(self._open_session(), START_SECONDS)
             emit("session", session=session)
@@ -145,13 +156,13 @@ class Turn:
         except TimeoutError:
             self._fail(f"it has not answered within {START_SECONDS:g} seconds")
         except ValidationError as error:
-            if self._stage == "prompt":  # Its turn has ended, but not in a way that this version of ACP has.
+            if self._stage == "prompt":  # The turn ended with a response that this version of ACP does not define.
                 reasons = [fault["input"] for fault in error.errors() if fault["loc"] == ("stopReason",)]
                 emit("end", stop_reason=reasons[0] if reasons else f"an invalid {error.title}")
             else:
                 self._fail(f"it has sent an invalid {error.title}")
         except ConnectionError:
-            self._fail("")  # Its standard error says why.
+            self._fail("")  # The reason is in the agent's standard error.
         else:
             reason = "cancelled" if self._client.is_cancelled else response.stop_reason
             usage = response.usage.model_dump() if response.usage else None
@@ -183,14 +194,18 @@ class Turn:
         return session
 
     async def _select_mode(self, session: str, mode: str, opened: Opened) -> None:
-        """Use a config option if one has the mode. The protocol replaces `modes` by them."""
+        """Switch the session to the given mode.
+
+        A config option that offers the mode is preferred, because config options supersede the protocol's `modes`
+        field.
+        """
         offered = modes_in_config(opened)
         if mode in offered:
             answer = await self._agent.set_config_option(session_id=session, config_id=offered[mode], value=mode)
             if any(option.id == offered[mode] and option.current_value != mode for option in answer.config_options):
                 raise CannotStart(f"it has not switched to --mode {mode}")
             return
-        names = [*offered, *(one.id for one in (opened.modes.available_modes if opened.modes else ()))]
+        names = [*offered, *(available.id for available in (opened.modes.available_modes if opened.modes else ()))]
         if mode not in names and (names or self._options.session is None):
             raise CannotStart(f"it has no --mode {mode}. Its modes are: {', '.join(dict.fromkeys(names)) or 'none'}")
         try:
@@ -202,7 +217,8 @@ class Turn:
             raise CannotStart(f"{NO_SESSION}: it offers no --mode {mode}") from error
 
     async def _load(self, capabilities: schema.AgentCapabilities, session: str, setup: dict[str, Any]) -> Opened:
-        if capabilities.session_capabilities and capabilities.session_capabilities.resume:  # It repeats no history.
+        # Unlike loading, resuming does not replay the history.
+        if capabilities.session_capabilities and capabilities.session_capabilities.resume:
             return await self._agent.resume_session(session_id=session, **setup)
         if capabilities.load_session:
             return await self._agent.load_session(session_id=session, **setup)
@@ -213,7 +229,10 @@ class Turn:
 
 
 def modes_in_config(opened: Opened) -> dict[str, str]:
-    """Return the id of the config option for each mode. An option need not have a category, and may have groups."""
+    """Map each mode that the session's config options offer to the id of the option that selects it.
+
+    A mode option is identified by its category, or by its id if it has no category. Its choices may be grouped.
+    """
     option_ids: dict[str, str] = {}
     for option in opened.config_options or ():
         if isinstance(option, schema.SessionConfigOptionSelect) and (option.category or option.id) == "mode":
@@ -224,7 +243,7 @@ def modes_in_config(opened: Opened) -> dict[str, str]:
 
 
 def mcp_servers(server: dict[str, Any] | None) -> list[schema.McpServerStdio]:
-    """Return the server of our tools in the protocol's form."""
+    """Convert the launch configuration of the `recovery mcp` server to ACP's list of MCP servers."""
     if server is None:
         return []
     variables = [schema.EnvVariable(name=name, value=value) for name, value in server["env"].items()]
@@ -232,12 +251,12 @@ def mcp_servers(server: dict[str, Any] | None) -> list[schema.McpServerStdio]:
 
 
 def emit(event_type: str, **fields: Any) -> None:
-    """Print an event."""
+    """Print an event as one line of JSON."""
     print(json.dumps({"type": event_type, **fields}), flush=True)  # noqa: T201 - this is a program
 
 
 async def wait_until(condition: Callable[[], bool], seconds: float) -> None:
-    """Wait until something is true, but not longer than this."""
+    """Poll until `condition` returns True or `seconds` have passed."""
     until = time.monotonic() + seconds
     while not condition() and time.monotonic() < until:
         await asyncio.sleep(POLL_SECONDS)
@@ -256,13 +275,15 @@ async def main() -> NoReturn:
     command = sys.argv[split + 1 :]
     prompt = sys.stdin.buffer.read().decode()
     pipe = asyncio.subprocess.PIPE
-    logging.getLogger("acp").setLevel(logging.CRITICAL)  # It logs a traceback for each notification that we ignore.
+    # The library logs a traceback for each notification that we ignore.
+    logging.getLogger("acp").setLevel(logging.CRITICAL)
     try:
         process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
     except OSError as error:
         emit("error", stage="start", message=error.strerror)
         sys.exit(1)
-    os._exit(await Turn(options, process).run(prompt))  # The supervisor ends what still runs, more gently than asyncio.
+    # Leave any remaining processes to the supervisor, which stops them more gracefully than asyncio.
+    os._exit(await Turn(options, process).run(prompt))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Coding agents as the handler of a worker: one session for each task, resumed after a crash."""
+"""A task handler that runs a coding agent. Each task gets one agent session, which is resumed after a crash."""
 
 from __future__ import annotations
 
@@ -61,11 +61,11 @@ from recovery.worker.loop import logger
 __all__ = ["AGAIN", "REQUEST", "AgentHandler", "complains", "has_tools", "last_error", "prompt_of"]
 
 OUTPUT_BYTES_MAX: Final = 256 * 1024 * 1024
-"""How much an agent may print. It tells everything that it does."""
+"""The limit on an agent's standard output. It is high because the agent prints an event for every action."""
 WORK_LOST: Final = "work-lost"
-"""The file in a run's folder that says that its worktree was damaged afterwards."""
+"""A marker file in a run's folder, created if the worktree with the run's work was later found damaged."""
 FIRST_COMMIT: Final = "first_commit"
-"""The entry of a checkpoint that names the commit at which the task began."""
+"""The checkpoint key that stores the commit from which the task started."""
 NEW_SESSION: Final = (
     "[session] The worker's arguments for the agent have changed, so the task goes on in a new session."
 )
@@ -74,20 +74,20 @@ NEW_SESSION: Final = (
 class AgentHandler:
     """Starts `claude`, `codex` or `grok` for each task: `Worker(queue, AgentHandler(queue, "claude"))`.
 
-    What the agent may do is decided by the user's own configuration and `arguments`. It works in `folder`, one task at
-    a time, or in a git worktree of its own of `repository`. It can send and call tasks of the queues `sends_to`, and
-    ask the people `asks`.
+    The user's own agent configuration and `arguments` determine the agent's permissions. The agent works either in
+    `folder`, one task at a time, or in a separate git worktree of `repository` for each task. It can send tasks to, and
+    call, the queues in `sends_to`. It can ask the people in `asks`.
 
-    With `check`, an answer counts only if this shell command then succeeds in `folder`, or in a throwaway checkout of
-    the worktree's commit. Otherwise the attempt fails, and the next one shows the agent the command's output. The
-    command runs outside the agent's sandbox. The checkout gets the worktree's ignored dependencies, and the ignored
-    files and folders that `check_copy` names.
+    With `check`, an answer is accepted only if this shell command then succeeds in `folder`, or in a throwaway checkout
+    of the worktree's commit. Otherwise the attempt fails, and the next attempt shows the agent the command's output.
+    The command runs outside the agent's sandbox. The checkout gets the worktree's git-ignored dependencies, and the
+    ignored files and folders that `check_copy` names.
 
-    With the agent `acp`, `arguments` is the command of any agent that speaks the Agent Client Protocol. It gets
-    permission for the kinds of tools in `allow`, and works in the session mode `mode`.
+    With the agent `acp`, `arguments` is the command line of any agent that speaks the Agent Client Protocol. The agent
+    may use the kinds of tools in `allow`, and runs in the session mode `mode`.
 
-    With `codex-server`, `arguments` are those of `codex app-server`. Its requests to run a command or to change a file
-    are refused, unless `allow` has `execute` or `edit`.
+    With `codex-server`, `arguments` are passed to `codex app-server`. Its requests to run a command or to change a file
+    are refused, unless `allow` contains `execute` or `edit` respectively.
     """
 
     runs_program = True
@@ -143,7 +143,7 @@ class AgentHandler:
 
     @sparing_the_task(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
-        """Let the agent do the task, and return its answer."""
+        """Run the agent on the task, and return its answer as the task's result."""
         if self._repository is None:
             return self._result_in_folder(payload, claim)
         with sparing_the_task(began=False):
@@ -163,13 +163,13 @@ class AgentHandler:
         with ExitStack() as stack:
             with sparing_the_task(began=False):
                 stack.enter_context(reserved(self._folder, earlier))
-            report, run = self._work(payload, claim, self._folder, earlier)
+            report, run = self._get_answer(payload, claim, self._folder, earlier)
             if self._check is not None:
                 self._check.run_in_folder(claim, run, self._folder)
         return self._result_of(report)
 
     def _result_in_worktree(self, payload: Any, claim: Claim, worktree: Worktree) -> dict[str, Any]:
-        report, run = self._work(payload, claim, worktree.folder, self._earlier_run(claim))
+        report, run = self._get_answer(payload, claim, worktree.folder, self._earlier_run(claim))
         changes = worktree.commit(commit_message(claim), checkpoint_of(claim)[FIRST_COMMIT])
         if self._check is not None:
             self._check.run_on_commit(claim, run, worktree, changes)
@@ -179,20 +179,23 @@ class AgentHandler:
         return result_of(report) | ({} if self._check is None else {"check": self._check.command})
 
     def _earlier_run(self, claim: Claim) -> Path | None:
-        """Return the run of an earlier attempt, after ending its check if that is still running."""
+        """Return the folder of an earlier attempt's run, if any, after stopping any checks that it left running."""
         if (earlier := self._runs.earlier(claim)) is not None:
             end_checks(self._runs, earlier)
         return earlier
 
     def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
-        """Go on in the worktree that the checkpoint names, or else create one. Return the claim that names it."""
+        """Open the worktree named in the task's checkpoint, or create a new one.
+
+        Return the worktree, and a claim whose checkpoint records the worktree's name and starting commit.
+        """
         checkpoint = checkpoint_of(claim)
         parent_result = self._result_of_parent(claim)
         commit = as_commit(parent_result.get("commit"))
         if self._check is not None:
             self._check.note_parent_result(parent_result)
         name = str(checkpoint.get("worktree", ""))
-        if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release has begun the task.
+        if not name and isinstance(run := checkpoint.get("run"), dict):  # An earlier release started the task.
             name = Path(str(run.get("folder"))).name[:12]
         try:
             with locked(repository):
@@ -202,7 +205,7 @@ class AgentHandler:
                     worktree = Worktree.of_task(repository, claim.task_id, subject_of(claim))
                 if worktree.is_damaged():
                     self._discard(claim, worktree)
-                # Named first, so that the next attempt finds a worktree that this one leaves half made.
+                # Save the name first, so that the next attempt can find a partially created worktree.
                 claim = self._runs.remember(claim, worktree=worktree.folder.name)
                 has_lost_files = "run" in checkpoint and not worktree.folder.exists()
                 is_new = worktree.open(commit)
@@ -210,30 +213,37 @@ class AgentHandler:
                 self._check.note_lost_worktree(earlier)
             if is_new or "run" not in checkpoint:
                 first_commit = worktree.head()
-            else:  # If an earlier release has begun the task, the checkpoint lacks the entry.
+            else:  # If an earlier release started the task, the checkpoint lacks this entry.
                 first_commit = as_commit(checkpoint.get(FIRST_COMMIT)) or commit or worktree.fork_point()
             claim = self._runs.remember(claim, **{FIRST_COMMIT: first_commit})
         except Failed as error:
-            if "run" in checkpoint or earlier_ids(checkpoint) or commit:  # Its own branch or commit may be the cause.
+            # The task's own branch or commit may be the cause.
+            if "run" in checkpoint or earlier_ids(checkpoint) or commit:
                 checked_repository(str(repository))
                 raise
             raise Misconfigured(f"No worktree can be created: {error}") from error
         return worktree, claim
 
     def _discard(self, claim: Claim, worktree: Worktree) -> None:
-        """Discard a worktree. If work is lost with it, the answer and the session that describe it count no more."""
+        """Discard a damaged worktree.
+
+        If work may be lost with it, also invalidate the earlier run's answer and session, which describe that work.
+        """
         if worktree.may_have_work() and (earlier := self._runs.earlier(claim)) is not None:
             self._runs.stop(claim, earlier)
             write_synced(earlier / WORK_LOST, "")
         worktree.discard()
 
-    def _work(self, payload: Any, claim: Claim, place: Path, earlier: Path | None) -> tuple[Report, Path]:
-        """Take over the `earlier` run, resume its session, or begin a new one. Return the run that has answered."""
+    def _get_answer(self, payload: Any, claim: Claim, place: Path, earlier: Path | None) -> tuple[Report, Path]:
+        """Get an answer by taking over the `earlier` run, resuming the agent's session, or starting a new session.
+
+        Return the report and the folder of the run that produced the answer.
+        """
         with sparing_the_task(began=False):
             conversation = Conversation(self._queue, claim, self._name)
             session = conversation.recorded_session()
         spending = Spending(self._queue, claim, conversation, self._profile, self._name)
-        if earlier is not None and _started_with(earlier).get("chain") in (None, conversation.chain):
+        if earlier is not None and _run_options(earlier).get("chain") in (None, conversation.chain):
             if (finished := self._take_over(claim, conversation, spending, earlier)) is not None:
                 return finished, earlier
             session = None if (earlier / WORK_LOST).exists() else _session_of(self._read(earlier), earlier)
@@ -241,7 +251,7 @@ class AgentHandler:
             handlers.log(NEW_SESSION)
             session = None
         for resumes in (True, False) if session else (False,):
-            if not resumes:  # A session that was killed early may be "in use" and "not found" at once.
+            if not resumes:  # Use a new id: a session that was killed early can be both "in use" and "not found".
                 session = None if self._profile.chooses_session else str(uuid.uuid4())
             run = self._run(payload, claim, conversation, spending, place, session, resumes=resumes)
             report = self._end_turn(claim, conversation, spending, run)
@@ -252,23 +262,23 @@ class AgentHandler:
         return report, run
 
     def _needs_new_session(self, conversation: Conversation, session: str) -> bool:
-        """Whether a resumed session might keep settings that the worker's arguments no longer have."""
+        """Return whether the session cannot be resumed, because it might keep settings from outdated arguments."""
         return not self._profile.applies_new_arguments and conversation.had_other_arguments(session, self._fingerprint)
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
-        """Return the report of an earlier run if that has done the task.
+        """Take over an earlier attempt's run. Return its report if it completed the task, or else None.
 
-        Raises Suspended if it wants to wait, and Failed if it has failed the task for good.
+        Raises Suspended if the agent requested a step, and Failed if the run failed with a non-retryable error.
         """
         is_usable = self._runs.can_take_over(claim, run)
-        if _started_with(run).get("step", FIRST_STEP) != conversation.next_step:
-            return None  # Its step is stored, and the next turn is due.
+        if _run_options(run).get("step", FIRST_STEP) != conversation.next_step:
+            return None  # The run's step is already stored, so the next turn can start.
         if (failed_check := failure_of(run)) is not None:
             conversation.failed_check = failed_check
             conversation.was_interrupted = False
             self._settle(conversation, spending, run)
             return None
-        conversation.failed_check = _started_with(run).get("failed_check")
+        conversation.failed_check = _run_options(run).get("failed_check")
         conversation.was_interrupted = True
         if not run.name.startswith(run_prefix(claim)):
             self._settle(conversation, spending, run)
@@ -282,9 +292,9 @@ class AgentHandler:
         return report if is_usable and failure is None else None
 
     def _end_turn(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Keep the session of a run that has ended.
+        """Record the session and cost of a finished run, and return its report.
 
-        Raises Failed if it has stopped at a budget. Otherwise, raises Suspended if it has noted a step.
+        Raises Failed if the run stopped at its budget. Otherwise, raises Suspended if the agent requested a step.
         """
         report = self._settle(conversation, spending, run)
         steps = AgentSteps(run, self._sends_to, self._asks)
@@ -292,7 +302,7 @@ class AgentHandler:
             conversation.record(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
         if self._has_tools and self._profile.setup and report.answer is not None and not (run / TOOLS_LISTED).exists():
-            # Grok 1.0 waits only two seconds for them. A quick answer may be good all the same.
+            # Grok 1.0 waits only two seconds for the tools. The answer may still be valid, so only warn.
             warning = (
                 "Warning: %s answered task %s before it had loaded recovery's tools. Check that `recovery mcp` runs."
             )
@@ -336,26 +346,26 @@ class AgentHandler:
         try:
             self._runs.wait(claim, run)
         except BaseException:
-            if not is_locked(run):  # Otherwise a later attempt has taken it over.
+            if not is_locked(run):  # If the run is still alive, a later attempt took it over.
                 self._settle(conversation, spending, run)
             raise
 
     def _settle(self, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Record the arguments and the cost of a run that has ended, and return its report with that cost."""
+        """Record the arguments and the cost of a finished run, and return its report with `run_cost_usd` filled in."""
         report = self._read(run)
         session = _session_of(report, run)
-        if session is not None and (fingerprint := _started_with(run).get("arguments")):
+        if session is not None and (fingerprint := _run_options(run).get("arguments")):
             conversation.record_arguments(session, str(fingerprint))
         if not (run / "lock").exists() or ((run / "end.json").exists() and read_end(run).get("cannot_start")):
             report = replace(report, began=False)
         return replace(report, run_cost_usd=spending.settle(run, report, session))
 
     def _tools(self, run: Path) -> list[str]:
-        """Return the arguments that give the agent the tools of `recovery mcp`, for this run only."""
+        """Write the run's `mcp.json`, and return the agent arguments that load the `recovery mcp` tools."""
         settings = self._queue.settings
         role = {"principal": settings.principal, "to": self._sends_to, "table_prefix": settings.table_prefix}
         limits = {"chain_tasks_max": settings.chain_tasks_max, "max_hops": settings.max_hops}
-        # Not in the command line, which every user of the computer can read.
+        # The URL goes into a file, because every user of the computer can read the command line.
         (run / "mcp.json").write_text(
             json.dumps(
                 role | {"ask": self._asks, "limits": limits, "schema": settings.schema, "url": url_of(self._queue)}
@@ -369,7 +379,7 @@ class AgentHandler:
         return list(self._profile.tools(server))
 
     def _failure(self, report: Report, run: Path) -> Exception | None:
-        """Return why a run has not done the task, or None if it has."""
+        """Return the exception to raise for an unsuccessful run, or None if the run completed the task."""
         if report.unknown_ending:
             return unknown_ending(self._name, report, run, self._profile)
         if self._has_tools and report.lacks_our_tools:
@@ -401,17 +411,17 @@ class AgentHandler:
         return parent.result if parent and isinstance(parent.result, dict) else {}
 
 
-def _started_with(run: Path) -> dict[str, Any]:
+def _run_options(run: Path) -> dict[str, Any]:
     options: dict[str, Any] = json.loads(read_stream(run / "run.json") or "{}")
     return options
 
 
 def _session_of(report: Report, run: Path) -> str | None:
-    return report.session or _started_with(run).get("session")
+    return report.session or _run_options(run).get("session")
 
 
 def has_tools(agent: str) -> bool:
-    """Whether an agent's own configuration has our tools."""
+    """Return whether the `recovery` MCP server is registered in the agent's own configuration."""
     listed = subprocess.run(
         [agent, "mcp", "list"], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
@@ -419,7 +429,7 @@ def has_tools(agent: str) -> bool:
 
 
 def result_of(report: Report) -> dict[str, Any]:
-    """Return an agent's answer, with what else it has reported."""
+    """Build a task result from an agent's answer and, if reported, its token count, cost and denied tools."""
     facts = {
         "tokens": report.tokens,
         "cost_usd": report.run_cost_usd,
@@ -431,7 +441,10 @@ def result_of(report: Report) -> dict[str, Any]:
 def choose_agent(
     agent: str, arguments: Sequence[str], allow: Sequence[str], mode: str | None
 ) -> tuple[str, Profile, list[str]]:
-    """Return the program that the user has named, its profile, and the arguments for that. Raises Misconfigured."""
+    """Resolve an `--agent` name to the program, its profile and its arguments.
+
+    Raises Misconfigured for an unknown agent, invalid options or a missing library.
+    """
     if agent in PROFILES:
         if allow or mode is not None:
             raise Misconfigured(
@@ -457,7 +470,7 @@ def choose_agent(
 
 
 def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str]:
-    """Return the options that pass `--allow` on to a client."""
+    """Validate the `--allow` values, and return them as options for `acp_client` or `codex_client`."""
     kinds = [kind.strip() for text in ([allow] if isinstance(allow, str) else allow) for kind in text.split(",")]
     if unknown := [kind for kind in kinds if kind not in valid_kinds]:
         raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(valid_kinds)}.")

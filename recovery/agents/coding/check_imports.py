@@ -1,7 +1,8 @@
-"""Finds out whether a check's Python has imported the project from anywhere but the commit (clause 15.22).
+"""Detect when a check imports the project's Python modules from outside the commit being checked (clause 15.22).
 
-A command can reach its Python through a Makefile, `activate` or `uv`, so the command does not tell which one runs.
-Instead, each Python that it starts loads `import_observer`, which reports what was imported.
+The check command may start Python indirectly, through a Makefile, `activate` or `uv`, so the interpreter cannot be
+determined from the command. Instead, every Python process that the check starts loads `import_observer`, which records
+the imported modules.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from recovery.agents.programs.runs import read_stream
 
 OBSERVER: Final = Path(__file__).with_name("import_observer.py")
 COMMON_NAMES: Final = frozenset({"conftest", "docs", "examples", "scripts", "setup", "tests"} | sys.stdlib_module_names)
-"""An installed module with such a name is probably not the project's."""
+"""Module names that are too common to identify an installed module as a copy of the project."""
 WARNING: Final = (
     "The check has imported {name} from {file}, and not from the commit. Set PYTHONPATH in the command, as in "
     "'PYTHONPATH=src pytest', or let it install the project, as in 'uv run python -m pytest'."
@@ -28,7 +29,7 @@ WARNING: Final = (
 
 
 class ImportWatch:
-    """Watches the imports of one check."""
+    """Records the Python imports of one check, to warn if it tested the wrong copy of the project."""
 
     def __init__(self, checkout: Checkout, repository: Path) -> None:
         self._checkout = checkout
@@ -37,10 +38,10 @@ class ImportWatch:
         self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
     def start(self, command: str) -> dict[str, str]:
-        """Return the environment variables that make the check report its imports.
+        """Install the import observer, and return the environment variables that make the check load it.
 
-        A project that uses PYTHONPATH itself is not watched, because a default such as `PYTHONPATH ?= src` would no
-        longer apply.
+        Return no variables if the project has no Python files or uses PYTHONPATH itself. Setting PYTHONPATH would
+        override a default such as `PYTHONPATH ?= src`.
         """
         search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
         if not self._files or "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
@@ -50,7 +51,7 @@ class ImportWatch:
         return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
     def warning(self) -> str | None:
-        """Return a warning if the check has imported one of the project's modules from the wrong place."""
+        """Return a warning if the check imported a project module from outside the checked commit, or else None."""
         names = _module_names(self._files)
         for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
             with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
@@ -61,18 +62,18 @@ class ImportWatch:
         return None
 
     def _is_in_other_copy(self, file: Path) -> bool:
-        """Whether a file is one of the project's, in the worktree or in the user's own checkout."""
+        """Return whether a file is a project file in the agent's worktree or in the user's own checkout."""
         return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:
-        """Whether a file is part of the checkout's sources, or was installed by the check itself."""
+        """Return whether a file is a source file in the check's checkout, or was installed while the check ran."""
         if "site-packages" not in file.parts:
             return file.is_relative_to(self._checkout.folder)
         return file.stat().st_ctime > self._observer.stat().st_ctime
 
 
 def _module_names(files: set[PurePath]) -> set[str]:
-    """Return the project's outermost packages, and the modules at its top or in a `src` folder."""
+    """Return the names of the project's top-level packages, and of the modules in its root or in a `src` folder."""
     packages = {file.parent for file in files if file.name == "__init__.py"}
     names = {path.name for path in packages if packages.isdisjoint(path.parents) and "tests" not in path.parts}
     names |= {file.stem for file in files if file.parent.name in ("", "src")}

@@ -1,4 +1,4 @@
-"""The throwaway checkout of a commit in which a check runs (clause 15.18)."""
+"""Create the temporary checkout in which `--check` tests an agent's commit (clause 15.18)."""
 
 from __future__ import annotations
 
@@ -23,39 +23,51 @@ from recovery.storage.log import warn_once
 from recovery.storage.settings import data_folder, make_data_folder
 
 BUILD_RECORDS: Final = ("node_modules/.cache", "*.tsbuildinfo")
-"""These would tell a build that its output, which the checkout lacks, is up to date."""
+"""Build caches that are not copied into the checkout.
+
+They would make a build tool treat its output as up to date, although the output is missing from the checkout.
+"""
 LINK_WARNING: Final = (
     "{link} is a link into your own checkout, so the check may test that code, and not the commit. "
     "Install the dependencies in the command of --check."
 )
 RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
-"""The files in which Python's installers write the absolute path of an environment or of a project."""
+"""Patterns for the files in which Python installers embed absolute paths. The paths are rewritten during the copy."""
 RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A second worktree at a task's commit. The repository does not list it, so deleting `home` removes all of it."""
+    """A temporary git worktree in which a task's commit is checked.
+
+    It is not registered with the repository, so deleting the `home` folder removes it completely.
+    """
 
     worktree: Path
     home: Path
-    """The folder that has the checkout, and beside it git's files for it."""
+    """The temporary folder that contains the checkout and its git metadata."""
     patterns: Sequence[str]
     """The values of `--check-copy`."""
 
     @classmethod
     def for_run(cls, agent_run: Path, worktree: Path, patterns: Sequence[str]) -> Checkout:
-        """Return a checkout in a new, empty folder. It lies as deep as the worktree, so relative links still work."""
+        """Create an empty temporary folder, and return a `Checkout` that will use it.
+
+        The checkout is at the same directory depth as the agent's worktree, so relative symlinks still work.
+        """
         home = tempfile.mkdtemp(prefix=_prefix(agent_run), dir=make_data_folder(WORKTREES))
         return cls(worktree.resolve(), Path(home).resolve(), patterns)
 
     @property
     def folder(self) -> Path:
-        """The folder with the files. It has the worktree's name, from which some tools take the project's."""
+        """The folder with the checked-out files.
+
+        It has the same name as the agent's worktree, because some tools derive the project name from the folder name.
+        """
         return self.home / self.worktree.name
 
     def create(self, repository: Path, commit: str) -> None:
-        """Check a commit out, with the worktree's submodules and dependencies."""
+        """Check out the commit, and add the submodules and dependencies from the agent's worktree."""
         git_folder = self.home / "git"
         with locked(repository):
             git(self.worktree, "worktree", "add", "--quiet", "--detach", "--no-checkout", str(self.folder), commit)
@@ -71,7 +83,10 @@ class Checkout:
                 handlers.log(f"[check] Warning: {warning}")
 
     def _fill(self, repository: Path) -> list[Path]:
-        """Add the submodules and dependencies of the repository at this relative path. Return the dependencies."""
+        """Clone the submodules and copy the dependencies of one repository into the checkout.
+
+        `repository` is a path relative to the worktree's root. Return the source paths of the copied dependencies.
+        """
         source = self.worktree / repository
         target = self.folder / repository
         for name, commit in _submodules(target).items():
@@ -91,7 +106,10 @@ class Checkout:
         return self.folder / source.relative_to(self.worktree)
 
     def _copy(self, source: Path) -> None:
-        """Copy a file or a folder of the worktree. Links and scripts in the copy refer to the checkout instead."""
+        """Copy a file or folder from the worktree to the checkout.
+
+        Worktree paths in symlinks and scripts are rewritten to point to the checkout.
+        """
         handlers.raise_if_interrupted()
         target = self._target_of(source)
         status = source.lstat()
@@ -100,7 +118,8 @@ class Checkout:
             for child in source.iterdir():
                 if not any(map(child.match, BUILD_RECORDS)) or any(map(child.match, self.patterns)):
                     self._copy(child)
-            shutil.copystat(source, target)  # With a new time, `make` would take old dependencies for up to date.
+            # With a new timestamp, `make` would treat outdated dependencies as up to date.
+            shutil.copystat(source, target)
             return
         target.parent.mkdir(parents=True, exist_ok=True)
         if stat.S_ISLNK(status.st_mode):
@@ -118,15 +137,21 @@ class Checkout:
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:
-    """Check a submodule out in a clone. In a second worktree, `git submodule update` would reconfigure the first."""
+    """Clone a submodule from `source` to `target`, and check out `commit`.
+
+    `git submodule update` is avoided, because in a second worktree it would reconfigure the first worktree's submodule.
+    """
     git(source, "clone", "--quiet", "--shared", "--no-checkout", "--origin=origin", ".", str(target))
     git(target, "checkout", "--quiet", "--detach", "--no-recurse-submodules", commit)
-    with suppress(Failed):  # The URLs of its own submodules may be relative to this one.
+    with suppress(Failed):  # The URLs of nested submodules may be relative to this URL.
         git(target, "config", "remote.origin.url", git(source, "config", "remote.origin.url"))
 
 
 def _submodules(top: Path) -> dict[str, str]:
-    """Return the commit of each submodule, by its path. A nested clone is left out, because a fresh clone lacks it."""
+    """Map the path of each submodule in `.gitmodules` to its commit id.
+
+    Other nested clones are omitted, because a fresh clone of the repository would not contain them.
+    """
     query = ("config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$")
     paths = {record.partition("\n")[2] for record in git_records(top, *query)} if git_succeeds(top, *query) else set()
     return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
@@ -137,6 +162,6 @@ def _prefix(agent_run: Path) -> str:
 
 
 def remove_checkouts(agent_run: Path) -> None:
-    """Delete the checkouts that interrupted checks of a run have left."""
+    """Delete any checkouts that were left behind by interrupted checks of this agent run."""
     for folder in (data_folder() / WORKTREES).glob(f"{_prefix(agent_run)}*"):
         remove_folder(folder)

@@ -1,7 +1,8 @@
 """Run one turn on Codex App Server: `python codex_client.py [OPTIONS] -- codex app-server ARGUMENTS`.
 
-Like `acp_client`, it runs under the supervisor, reads the prompt from standard input, and imports nothing of
-`recovery`. It prints the events of `codex exec --json`, with the additions that `reports.read_codex_server` reads.
+Like `acp_client`, this script runs under the supervisor, reads the prompt from standard input, and does not import the
+`recovery` package. It prints events in the format of `codex exec --json`, with extra fields for
+`reports.read_codex_server`.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from pydantic import BaseModel, Field, ValidationError
 
 POLL_SECONDS: Final = 0.05
 START_SECONDS: Final = 120.0
-"""How long the server may take to open a thread."""
+"""How long to wait for the server to open a conversation thread."""
 EXIT_SECONDS: Final = 2.0
-"""How long it may take to end an interrupted turn, or to close its output."""
+"""How long to wait for the server to end an interrupted turn, or to close its output."""
 NO_SESSION: Final = "The thread cannot be resumed"
-"""As in the profile, which then starts a new thread."""
+"""The error prefix that makes the worker start a new thread. It must match `no_session` in `codex_server`."""
 APPROVALS: Final = {"item/commandExecution/requestApproval": "execute", "item/fileChange/requestApproval": "edit"}
-"""The kind that `--allow` has to name for each."""
+"""Maps each approval request method to the `--allow` value that grants it."""
 REFUSALS: Final[dict[str, dict[str, Any]]] = {
     "item/permissions/requestApproval": {"permissions": {}},
     "item/tool/requestUserInput": {"answers": {}},
@@ -43,18 +44,21 @@ SANDBOXES: Final = {
     "workspaceWrite": "workspace-write",
     "dangerFullAccess": "danger-full-access",
 }
-"""The server's name for each sandbox, and the name by which it is asked for."""
+"""Maps each sandbox name in the server's responses to the name that requests must use."""
 PRINTING: Final = threading.Lock()
 
 
 class Thread(BaseModel):
-    """All that is needed of a thread. The library's own model would refuse the new values of a later server."""
+    """A Codex conversation thread, reduced to its id.
+
+    The library's own model is not used, because it would reject new field values from a newer server.
+    """
 
     id: str
 
 
 class Opened(BaseModel):
-    """The answer to `thread/start` and `thread/resume`: the thread, and the settings of its turns."""
+    """The response to `thread/start` or `thread/resume`, which contains the thread and its settings."""
 
     thread: Thread
     model: str | None = None
@@ -66,14 +70,14 @@ class Opened(BaseModel):
     profile: dict[str, Any] | None = Field(None, alias="activePermissionProfile")
 
     def as_request(self) -> dict[str, Any]:
-        """Return the parameters that give a resumed thread these settings."""
+        """Return the `thread/resume` parameters that apply these settings to the resumed thread."""
         settings: dict[str, Any] = {
             "model": self.model,
             "modelProvider": self.provider,
             "approvalPolicy": self.approvals,
         }
         profile = str((self.profile or {}).get("id", ":"))
-        if profile.startswith(":"):  # One of Codex's own.
+        if profile.startswith(":"):  # A built-in Codex profile.
             settings["sandbox"] = SANDBOXES.get(str((self.sandbox or {}).get("type")))
         else:
             settings["config"] = {"default_permissions": profile}
@@ -86,46 +90,50 @@ class Opened(BaseModel):
 
 
 class OldSettingsError(Exception):
-    """A resumed thread has kept settings that the worker no longer has."""
+    """Raised if a resumed thread kept old settings that differ from the worker's current settings."""
 
 
 class Turn:
-    """Opens a thread, and runs one turn. The library's calls block, so each kind has a thread of its own."""
+    """Opens a Codex conversation thread, and runs one turn in it.
+
+    The library's calls block, so the turn, the rate limit updates and the interrupt each run in a background thread.
+    """
 
     def __init__(self, options: argparse.Namespace, command: list[str]) -> None:
         self._options = options
         config = CodexConfig(
             launch_args_override=tuple(command), client_name="recovery", client_title="recovery", experimental_api=False
         )
-        self._client = CodexClient(config, approval_handler=self._answer)  # Its default accepts everything.
+        # The library's default handler approves everything.
+        self._client = CodexClient(config, approval_handler=self._answer)
         self._stage = "start"
         self._is_cancelled = False
         self._is_completed = False
         self._ids: tuple[str, str] | None = None
 
     def run(self, prompt: str) -> int:
-        """Return the exit code. SIGTERM interrupts the turn."""
+        """Run the turn, and return the exit code for this process. SIGTERM or SIGINT interrupts the turn."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: setattr(self, "_is_cancelled", True))
         limits = in_background(self._report_limits)
-        talk = in_background(lambda: self._talk(prompt))
+        prompt_thread = in_background(lambda: self._send_prompt(prompt))
         until = time.monotonic() + START_SECONDS
-        while talk.is_alive() and not self._is_cancelled:
+        while prompt_thread.is_alive() and not self._is_cancelled:
             if self._stage != "turn" and time.monotonic() > until:
                 emit("error", stage="start", message=f"it has not answered within {START_SECONDS:g} seconds")
                 return 1
-            talk.join(POLL_SECONDS)
+            prompt_thread.join(POLL_SECONDS)
         if self._is_cancelled and self._ids is not None:
             in_background(self._interrupt)
-            talk.join(EXIT_SECONDS)
+            prompt_thread.join(EXIT_SECONDS)
         with suppress(OSError):
-            self._client.close()  # Until then, the commands of an interrupted turn go on.
+            self._client.close()  # An interrupted turn's commands keep running until the client is closed.
         if self._is_cancelled:
             return 128 + signal.SIGTERM
         limits.join(EXIT_SECONDS if self._stage == "turn" else 0)
         return 0 if self._is_completed else 1
 
-    def _talk(self, prompt: str) -> None:
+    def _send_prompt(self, prompt: str) -> None:
         try:
             thread = self._open_thread()
             emit("thread.started", thread_id=thread)
@@ -141,7 +149,7 @@ class Turn:
         except OldSettingsError as error:
             self._fail(f"{NO_SESSION}: it keeps its earlier {error}")
         except ValidationError as error:
-            if self._stage == "turn":  # It may be running.
+            if self._stage == "turn":  # The turn may already be running.
                 emit("turn.failed", status=f"an invalid {error.title}")
             else:
                 self._fail(f"it has sent an invalid {error.title}")
@@ -157,10 +165,10 @@ class Turn:
         self._client.start()
         self._client.initialize()
         if self._options.session is None:
-            # A new thread is in the server's folder anyway. Naming that would mark it as trusted in config.toml.
+            # A new thread uses the server's folder by default. Passing `cwd` would mark it as trusted in config.toml.
             return self._open("thread/start").thread.id
-        # A thread keeps the settings that it began with. One that is never stored shows what they would be now,
-        # also those that no configuration names.
+        # A thread keeps its original settings. Start an ephemeral thread to find out the current settings,
+        # including the defaults that no configuration file mentions.
         present = self._open("thread/start", ephemeral=True)
         self._stage = "load"
         resumed = self._open(
@@ -196,7 +204,10 @@ class Turn:
                     return emit("turn.failed", status=ended.get("status"), error=ended.get("error"))
 
     def _report_limits(self) -> None:
-        """They belong to no turn, and so may be printed after its end."""
+        """Print an event for each rate limit update from the server.
+
+        These updates are not tied to a turn, so they may be printed after the turn has ended.
+        """
         with suppress(CodexError, OSError, ValueError):
             while notification := self._client.next_notification():
                 if notification.method == "account/rateLimits/updated":
@@ -208,7 +219,10 @@ class Turn:
                 self._client.turn_interrupt(*self._ids)
 
     def _answer(self, method: str, parameters: dict[str, Any] | None) -> dict[str, Any]:
-        """Accept only for once, and refuse every request that `--allow` cannot name."""
+        """Respond to an approval request from the server.
+
+        A request is accepted, for this one time only, if `--allow` includes its kind. All other requests are declined.
+        """
         kind = APPROVALS.get(method, "other")
         asked = parameters or {}
         if kind in self._options.allow and not self._is_cancelled:
@@ -218,7 +232,7 @@ class Turn:
 
 
 def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
-    """Print what the agent says, and which tools it starts. What they return is left out."""
+    """Print an event for a completed agent message or a started tool call. Tool results are omitted."""
     if kind == "agentMessage":
         if method == "item/completed":
             emit(
@@ -230,7 +244,7 @@ def report_item(method: str, kind: str, item: dict[str, Any]) -> None:
 
 
 def parameters_of(notification: Notification) -> dict[str, Any]:
-    """Return a notification as the server has sent it, whether or not the library knows its form."""
+    """Return a notification's parameters as a JSON dictionary, even if the library does not recognize its type."""
     payload = notification.payload
     if isinstance(payload, UnknownNotification):
         return dict(payload.params)
@@ -238,14 +252,14 @@ def parameters_of(notification: Notification) -> dict[str, Any]:
 
 
 def in_background(function: Callable[[], None]) -> threading.Thread:
-    """Start a thread."""
+    """Run a function in a new daemon thread, and return the thread."""
     thread = threading.Thread(target=function, daemon=True)
     thread.start()
     return thread
 
 
 def emit(event_type: str, **fields: Any) -> None:
-    """Print an event."""
+    """Print an event as one line of JSON."""
     with PRINTING:
         print(json.dumps({"type": event_type, **fields}), flush=True)  # noqa: T201 - this is a program
 
@@ -259,7 +273,7 @@ def main() -> NoReturn:
     turn = Turn(parser.parse_args(sys.argv[1:split]), sys.argv[split + 1 :])
     code = turn.run(sys.stdin.buffer.read().decode())
     with PRINTING:
-        os._exit(code)  # The supervisor ends what still runs.
+        os._exit(code)  # The supervisor terminates any remaining processes.
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The profile of Codex App Server. `codex_client` is the program that talks to it."""
+"""The agent profile for Codex App Server. The profile runs `codex_client`, which communicates with the server."""
 
 from __future__ import annotations
 
@@ -14,13 +14,16 @@ from recovery.agents.reports import read_codex_server
 
 NAME: Final = "codex-server"
 KINDS: Final = ("edit", "execute")
-"""The approvals of file changes and of commands, by their names in ACP."""
+"""The values that `--allow` accepts for Codex: file changes and commands. The names are borrowed from ACP."""
 CLIENT: Final = (sys.executable, "-P", str(Path(__file__).with_name("codex_client.py")))
 SERVER: Final = ("--", "codex", "app-server", "{arguments}")
 
 
 def profile(options: Sequence[str]) -> Profile:
-    """Return the profile whose client has these options. For errors without a type, it has the texts of `codex`."""
+    """Return a profile that runs `codex_client` with the given options.
+
+    It inherits the error phrases of the `codex` profile, which classify the errors that have no error type.
+    """
     return replace(
         PROFILES["codex"],
         start=(*CLIENT, *options, *SERVER),

@@ -1,4 +1,4 @@
-"""What each run of a coding agent has cost, and how much the next one may spend."""
+"""Track the cost of each coding agent run, and limit the next run to the remaining budget."""
 
 from __future__ import annotations
 
@@ -23,11 +23,17 @@ from recovery.queue import Queue
 from recovery.worker.loop import logger
 
 SETTLED: Final = "cost.json"
-"""The file in a run's folder that has its cost. Later runs change the total of the session from which that comes."""
+"""The file in a run's folder that caches the run's cost.
+
+The cost may be derived from the session's total, which later runs change, so it cannot be recomputed.
+"""
 
 
 class Spending:
-    """The costs that one attempt learns of: those of its own runs, and of the run that an earlier attempt has left."""
+    """Records agent costs and enforces the budget during one attempt.
+
+    The costs cover the attempt's own runs, and any run that an earlier attempt left behind.
+    """
 
     def __init__(self, queue: Queue, claim: Claim, conversation: Conversation, profile: Profile, name: str) -> None:
         self._queue = queue
@@ -38,18 +44,21 @@ class Spending:
         self._costs: dict[str, float | None] = {}
 
     def begin(self, run: Path) -> None:
-        """Note that a run has begun. Its cost stays unknown unless somebody sees its end."""
+        """Record that a run has started. Its cost counts as unknown until `settle` is called for it."""
         self._report(run, None, is_new=False)
 
     def settle(self, run: Path, report: Report, session: str | None) -> float | None:
-        """Report and return the cost of a run that has ended. This may be repeated, also by a later attempt."""
+        """Record and return the cost of a finished run.
+
+        This is idempotent, even if a later attempt repeats the call.
+        """
         with suppress(OSError, ValueError, LookupError):
             return self._report(run, json.loads(read_stream(run / SETTLED))["usd"], is_new=False)
         before = 0.0 if session is None else self._conversation.session_cost_usd(session)
         total = report.cost_usd
         if total is None and session is not None and (saved := self._profile.saved_cost(session) or 0.0) > before:
             total = saved
-        usd = _own_cost(report, total, before)
+        usd = _run_cost(report, total, before)
         with suppress(OSError):
             write_json(run / SETTLED, {"usd": usd})
         if session is not None and total:
@@ -60,26 +69,34 @@ class Spending:
         return self._report(run, usd, is_new=True)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:
-        """Return the user's arguments with what is left of the budget as a limit. Raises Failed if nothing is left."""
+        """Return the agent's arguments, with an option added that limits the run to the remaining budget.
+
+        The arguments are unchanged if there is no budget, the agent has no such option, or the user set a lower limit.
+        Raises Failed if the budget is spent.
+        """
         if (cost := self._request_cost()) is None or cost.budget_usd is None:
             return list(arguments)
         if cost.is_spent:
             raise Failed(cost.spent_reason(), retryable=False)
-        left = max(cost.budget_usd - (cost.usd or 0.0), BUDGET_USD_MIN)
+        remaining = max(cost.budget_usd - (cost.usd or 0.0), BUDGET_USD_MIN)
         option = self._profile.budget_option
-        if option is None or _own_limit(arguments, option) <= left:
+        if option is None or _user_limit(arguments, option) <= remaining:
             return list(arguments)
-        return [*arguments, option, f"{left:f}".rstrip("0").rstrip(".")]  # The last one counts.
+        # If the option is repeated, the last value wins.
+        return [*arguments, option, f"{remaining:f}".rstrip("0").rstrip(".")]
 
     def stop_at_budget(self, run: Path, report: Report) -> Failed:
-        """Return the failure of a run that has stopped at a limit. Another attempt would spend as much again."""
+        """Return the error for a run that stopped at its spending limit.
+
+        The error is not retryable, because another attempt would spend the same amount again.
+        """
         if (cost := self._request_cost()) is not None and cost.is_spent:
             return Failed(cost.spent_reason(), retryable=False)
         spent = "" if (usd := self._costs.get(run.name)) is None else f", after {dollars(usd)}"
         return Failed(f"{self._name} has stopped at its budget{spent}", report.error, retryable=False)
 
     def _request_cost(self) -> RequestCost | None:
-        """Return the cost of a request that has a budget, including what this attempt has learnt."""
+        """Store this attempt's costs and return the whole request's cost, or return None if there is no budget."""
         if self._claim.budget_usd is None:
             return None
         if costs := [RunCost(self._claim, run, usd) for run, usd in self._costs.items()]:
@@ -87,7 +104,7 @@ class Spending:
         return self._queue.explain(self._claim.task_id).cost
 
     def _report(self, run: Path, usd: Any, *, is_new: bool) -> float | None:
-        # The agent's shell can write the file, and an amount that is refused would hold up the ending.
+        # The agent can edit the cost file, and an invalid amount would keep the task's outcome from being stored.
         amount = float(min(usd, USD_MAX)) if type(usd) in (int, float) and usd >= 0 else None
         self._costs[run.name] = amount
         if (attempt := handlers.current.get()) is not None:
@@ -95,17 +112,24 @@ class Spending:
         return amount
 
 
-def _own_cost(report: Report, total: float | None, before: float) -> float | None:
-    """Return what a run itself has cost, given the totals of its session after and before it."""
+def _run_cost(report: Report, total: float | None, before: float) -> float | None:
+    """Return the cost of a single run, or None if it is unknown.
+
+    Unless the agent reports it directly, this is the session's `total` after the run minus its total `before` the run.
+    """
     if report.run_cost_usd is not None:
         return report.run_cost_usd
     if total is None:
         return None if report.began or report.answer is not None else 0.0
-    return round(total - before, DIGITS) if total >= before else total  # Else the agent has begun to count anew.
+    # A lower total means that the agent reset its counter.
+    return round(total - before, DIGITS) if total >= before else total
 
 
-def _own_limit(arguments: Sequence[str], option: str) -> float:
-    """Return the limit that the user has given the agent. One that is no number is left for the agent to refuse."""
+def _user_limit(arguments: Sequence[str], option: str) -> float:
+    """Return the spending limit that the user set in the agent's arguments, or infinity if there is none.
+
+    A non-numeric value returns 0. It is then not overridden, and the agent itself rejects it.
+    """
     words = [part for word in arguments for part in (word.split("=", 1) if word.startswith(f"{option}=") else [word])]
     values = [value for word, value in pairwise(words) if word == option]
     try:

@@ -1,4 +1,8 @@
-"""Why a coding agent has no answer: because of its task, which costs an attempt, or of something that stops all."""
+"""Classify the reason why a coding agent ended without an answer.
+
+A failure that the task caused uses up one of its attempts. A problem that would affect every task, such as an expired
+login, pauses the worker instead.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,12 @@ from recovery.agents.reports import NOT_STARTED, TASK_REFUSED, Report, events, l
 from recovery.handlers import Failed, Postponed, WorkerProblem
 
 LIMIT_SECONDS: Final = (60.0, 691_200.0)
-"""The shortest and the longest pause until a limit is reset. The longest limits are weekly."""
+"""The minimum and maximum time to pause until a usage limit resets. The maximum allows for weekly limits."""
 NO_TOOLS_SECONDS: Final = 600.0
-"""An agent works without our tools too, so each try may cost money."""
+"""How long to pause after an agent failed to start its MCP server.
+
+The pause is long because the agent may run without the tools, so each try can cost money.
+"""
 NO_TOOLS: Final = ("required MCP servers failed",)
 WRONG_ARGUMENTS: Final = (
     "error: unknown option",
@@ -26,31 +33,34 @@ WRONG_ARGUMENTS: Final = (
 
 
 def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
-    """Return the pause if no task could have been done, else None. `output` is all that the agent has printed."""
+    """Return an exception that pauses the worker if the agent's failure would affect every task, or else None.
+
+    Examples are a usage limit, a missing login and an unreachable model. `output` is the agent's complete output.
+    """
     profile = profile or PROFILES[name]
     status = report.status or 0
-    words = report.error or _plain_lines(output)
+    error_text = report.error or _plain_lines(output)
     code = report.error_code
     if code == TASK_REFUSED:
         return None
     is_refused = status in (HTTPStatus.PAYMENT_REQUIRED, HTTPStatus.TOO_MANY_REQUESTS)
-    if is_refused or code in ("usage_limit_reached", "rate_limited") or _has_any(words, profile.limit_reached):
+    if is_refused or code in ("usage_limit_reached", "rate_limited") or _has_any(error_text, profile.limit_reached):
         return _limit_reached(name, report)
-    if status == HTTPStatus.UNAUTHORIZED or code == "not_signed_in" or _has_any(words, profile.not_signed_in):
+    if status == HTTPStatus.UNAUTHORIZED or code == "not_signed_in" or _has_any(error_text, profile.not_signed_in):
         reason = "is not signed in. Start it once in a terminal, and sign in."
     elif status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
         reason = f"has no access to its model (HTTP {status}). Check its account and the model's name."
-    elif code == "model_not_found" or _has_any(words, profile.no_access):
+    elif code == "model_not_found" or _has_any(error_text, profile.no_access):
         reason = "has no access to its model. Check its account's plan and the model's name."
-    elif _has_any(words, profile.no_key):
+    elif _has_any(error_text, profile.no_key):
         reason = "has no key for its model. Give the worker the variable that the agent's configuration names."
     elif status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         reason = f"gets no answer from its model (HTTP {status})."
-    elif code == "connection_failed" or _has_any(words, profile.unreachable):
+    elif code == "connection_failed" or _has_any(error_text, profile.unreachable):
         reason = "gets no answer from its model. Check the network and the provider's status."
-    elif _has_any(words, NO_TOOLS):
+    elif _has_any(error_text, NO_TOOLS):
         return no_tools(name, report)
-    elif _has_any(words, WRONG_ARGUMENTS) and not events(output):
+    elif _has_any(error_text, WRONG_ARGUMENTS) and not events(output):
         return WorkerProblem(f"{name} does not accept the arguments after `--`. See: {name} --help.", began=False)
     else:
         return None
@@ -58,7 +68,10 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
-    """Return the outcome of a session that could not be opened, or of a turn that has stopped for a known reason."""
+    """Return the exception to raise if the agent could not open a session, or stopped for a known reason.
+
+    Return None for any other failure.
+    """
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
         return WorkerProblem(f"{name} could not open a session: {cause}.", began=False)
@@ -71,7 +84,10 @@ def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> 
 
 
 def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Failed:
-    """Return the failure of a run that may have done its work. Another attempt might do that again."""
+    """Return the error for a run that ended in a way that this release does not recognize.
+
+    The error is not retryable, because the agent may have done its work and another attempt would repeat it.
+    """
     how = report.unknown_ending or "exit code 0, but no known last event"
     return Failed(
         f"{name} has ended in a way that recovery does not know ({how})",
@@ -82,13 +98,16 @@ def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Fa
 
 
 def no_tools(name: str, report: Report) -> Postponed:
-    """Return the pause for an agent whose MCP server has failed."""
+    """Return the exception that pauses the worker after an agent failed to start its MCP server."""
     reason = f"{name} could not start an MCP server that it needs. Check that `recovery mcp` runs."
     return WorkerProblem(reason, seconds=NO_TOOLS_SECONDS, began=report.began)
 
 
 def complains(output: str, any_of: Sequence[str]) -> bool:
-    """Whether an agent ended with one of these texts. What the model and its tools have written does not count."""
+    """Return whether an agent's error output contains any of the given phrases.
+
+    Only non-JSON lines and the last error event are searched, so text from the model or its tools cannot match.
+    """
     return _has_any(f"{_plain_lines(output)}\n{last_error(events(output))}", any_of)
 
 

@@ -1,4 +1,4 @@
-"""Run git without a repository's hooks, and read what it prints."""
+"""Run git commands with the repository's hooks disabled, and parse their output."""
 
 from __future__ import annotations
 
@@ -12,24 +12,33 @@ from recovery.errors import Misconfigured
 from recovery.handlers import Failed
 
 QUIET: Final = ("-c", "core.hooksPath=/dev/null", "-c", "commit.gpgsign=false", "-c", "advice.detachedHead=false")
-"""A repository's hooks are programs that the user has not asked us to run."""
+"""Options that disable hooks, commit signing and the detached HEAD advice.
+
+Hooks are disabled because they are programs that the user did not ask the worker to run.
+"""
 SYNCED: Final = ("-c", "core.fsync=committed,reference,index")
-"""Keeps a power cut during a commit from leaving a branch that names an empty file. Git before 2.36 ignores this."""
+"""Options that make git sync its writes to disk. Git versions before 2.36 ignore them.
+
+Without them, a power failure during a commit can leave a branch that points to an empty object file.
+"""
 COMMIT: Final = re.compile("[0-9a-f]{40,64}")
 OTHER_REPOSITORY: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")
-"""With these variables, which a git hook passes on, git would ignore the folder that it is given."""
+"""Environment variables that must be unset, because they would redirect git to another repository.
+
+A worker inherits them if it is started from a git hook.
+"""
 AUTHOR: Final = {"GIT_AUTHOR_NAME": "recovery", "GIT_AUTHOR_EMAIL": "recovery@localhost"}
 COMMITTER: Final = {"GIT_COMMITTER_NAME": "recovery", "GIT_COMMITTER_EMAIL": "recovery@localhost"}
 GITLINK_MODE: Final = "160000"
 
 
 def git(folder: Path, *arguments: str) -> str:
-    """Run git, and return what it prints. Raises Failed."""
+    """Run git in a folder, and return its standard output. Raises Failed if the command fails."""
     return _run(folder, arguments).decode(errors="replace").strip()
 
 
 def git_records(folder: Path, *arguments: str) -> list[str]:
-    """Run a git command that has `-z`, and return its records. File names stay exactly as they are on the disk."""
+    """Run a git command that includes `-z`, and return its NUL-separated records with file names preserved exactly."""
     return [os.fsdecode(record) for record in _run(folder, arguments).split(b"\0") if record]
 
 
@@ -43,25 +52,28 @@ def git_succeeds(folder: Path, *arguments: str) -> bool:
 
 
 def common_folder(folder: Path) -> Path:
-    """Return the `.git` folder that has a repository's objects and branches."""
+    """Return the repository's main `.git` folder, which all of its worktrees share."""
     return folder / git(folder, "rev-parse", "--git-common-dir")
 
 
 def gitlinks(folder: Path) -> dict[str, str]:
-    """Return the commit of each submodule and nested clone in a repository's index, by its path."""
+    """Map the path of each submodule and nested clone in a repository's index to its commit id."""
     entries = (record.split("\t", 1) for record in git_records(folder, "ls-files", "--stage", "-z"))
     return {path: facts.split()[1] for facts, path in entries if facts.startswith(GITLINK_MODE)}
 
 
 def as_commit(value: object) -> str | None:
-    """Return a value if it is a commit id. Any worker can store text that git would take for an option."""
+    """Return the value if it is a full commit id, or else None.
+
+    Stored values must be validated, because any worker can store text that git would interpret as an option.
+    """
     return value if isinstance(value, str) and COMMIT.fullmatch(value) else None
 
 
 def _run(folder: Path, arguments: tuple[str, ...]) -> bytes:
-    environment = {**AUTHOR, **COMMITTER, **os.environ} if not _has_name(folder) else dict(os.environ)
+    environment = {**AUTHOR, **COMMITTER, **os.environ} if not _has_identity(folder) else dict(os.environ)
     environment = {name: value for name, value in environment.items() if name not in OTHER_REPOSITORY}
-    environment["LANGUAGE"] = "en"  # One of its messages is recognised.
+    environment["LANGUAGE"] = "en"  # `checked_repository` matches an English error message.
     command = ["git", "-C", str(folder), *QUIET, *SYNCED, *arguments]
     process = subprocess.run(command, env=environment, capture_output=True, check=False)
     if process.returncode != 0:
@@ -69,8 +81,8 @@ def _run(folder: Path, arguments: tuple[str, ...]) -> bytes:
     return process.stdout
 
 
-def _has_name(folder: Path) -> bool:
-    """Whether git knows who commits."""
+def _has_identity(folder: Path) -> bool:
+    """Return whether git has a `user.email` configured for commits in this folder."""
     try:
         process = subprocess.run(["git", "-C", str(folder), "config", "user.email"], capture_output=True, check=False)
     except FileNotFoundError as error:

@@ -1,6 +1,7 @@
-"""Runs as `sitecustomize` in each Python of a check, and reports where its modules came from.
+"""Record the file from which each module was imported, for `check_imports` to inspect.
 
-That Python may be any version from 3.6, and need not have recovery. See `check_imports`.
+Every Python process that a check starts loads this file as `sitecustomize`. The file must therefore work on Python 3.6
+and later, and without `recovery` installed.
 """
 
 import atexit
@@ -20,7 +21,8 @@ def report() -> None:
 
         files: "dict[str, str]" = {}  # noqa: UP037
         for name, module in list(sys.modules.items()):
-            path = vars(module).get("__file__") if type(module) is types.ModuleType else None  # Others may be lazy.
+            # Skip other module types, which may load lazily.
+            path = vars(module).get("__file__") if type(module) is types.ModuleType else None
             if path:
                 files.setdefault(name.partition(".")[0], os.path.abspath(str(path)))  # noqa: PTH100
         with open(FOLDER + "/imports", "a", encoding="utf-8") as file:  # noqa: PTH123

@@ -1,4 +1,4 @@
-"""Where an agent works: a git worktree of its own for each task, or a folder that tasks take turns to use."""
+"""Manage an agent's working directory: either a separate git worktree per task, or a shared folder with a lock."""
 
 from __future__ import annotations
 
@@ -37,18 +37,18 @@ BRANCH_WORDS_BYTES_MAX: Final = 40
 LISTED_FILES_MAX: Final = 100
 WORKTREES: Final = "worktrees"
 CHECKOUT_PREFIX: Final = "checkout-"
-"""How the folders of checks begin, beside those that have each repository's worktrees."""
+"""The name prefix of the temporary checkout folders for checks, which are created in the `WORKTREES` folder."""
 NO_CHANGES: Final = "no changes"
 
 
 class Changes(NamedTuple):
-    """The commit with a task's work, and the files in which it differs from the task's first commit."""
+    """The commit that contains a task's work, and the files that changed since the task's starting commit."""
 
     commit: str
     files: list[str]
 
     def as_result(self) -> dict[str, Any]:
-        """Return the fields that tell the reader of a result what was done."""
+        """Return the `commit`, `changes` and `changed_files` fields for the task's result."""
         count = len(self.files)
         summary = f"{count} file{'' if count == 1 else 's'} changed" if count else NO_CHANGES
         return {"commit": self.commit, "changes": summary, "changed_files": listed(self.files)}
@@ -56,7 +56,7 @@ class Changes(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Worktree:
-    """A worktree of a repository, with a branch for one task."""
+    """A git worktree and branch in which an agent works on one task."""
 
     repository: Path
     folder: Path
@@ -64,15 +64,22 @@ class Worktree:
 
     @classmethod
     def of_task(cls, repository: Path, task_id: str, subject: str) -> Worktree:
-        """Return a worktree for a task that has none yet. The same id may occur in other databases."""
+        """Return an unused worktree for a task, without creating it yet.
+
+        The name is the start of the task id. A number is appended if the name is taken, which can happen because tasks
+        in different databases can have the same id.
+        """
         names = (task_id[:12] + (f"-{number}" if number > 1 else "") for number in itertools.count(1))
         worktrees = (cls.named(repository, name, subject) for name in names)
         return next(worktree for worktree in worktrees if not (worktree.folder.exists() or worktree.has_branch()))
 
     @classmethod
     def named(cls, repository: Path, name: str, subject: str) -> Worktree:
-        """Return the worktree with this name. It may not exist yet. A new branch begins with words of `subject`."""
-        folder = data_folder() / WORKTREES / name  # Where earlier releases put it, for any repository.
+        """Return the worktree with this name, which may not exist yet.
+
+        If it has no branch yet, the branch name is built from the first words of `subject` and from `name`.
+        """
+        folder = data_folder() / WORKTREES / name  # Earlier releases used this path, whatever the repository.
         if not (
             folder.exists() and f"worktree {folder.resolve()}\n" in git(repository, "worktree", "list", "--porcelain")
         ):
@@ -82,11 +89,14 @@ class Worktree:
         return cls(repository, folder, existing or f"recovery/{'-'.join([*_branch_words(subject), name])}")
 
     def has_branch(self) -> bool:
-        """Whether its branch exists."""
+        """Return whether the worktree's branch exists."""
         return git(self.repository, "branch", "--list", self.branch) != ""
 
     def open(self, commit: str | None) -> bool:
-        """Create it from a commit, by default HEAD, unless its folder or branch exists. Return whether it is new."""
+        """Create the worktree if it does not exist, and return whether a new branch was created for it.
+
+        A new branch starts at `commit`, or at HEAD if that is None. An existing branch is reused.
+        """
         is_new = False
         if not (self.folder / ".git").exists():
             is_new = self._create(commit)
@@ -96,7 +106,11 @@ class Worktree:
         return is_new
 
     def _return_to_branch(self) -> None:
-        """Check the branch out again in a kept worktree. The user may have committed in either place since."""
+        """Check out the task's branch again in a worktree that was kept with a detached HEAD.
+
+        In the meantime, the user may have added commits to the branch or to the worktree. Raises Failed if they
+        diverged.
+        """
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
             git(self.folder, "branch", "--force", self.branch)
@@ -107,15 +121,18 @@ class Worktree:
                 retryable=False,
             )
         try:
-            self._remove_files_that_the_branch_has()
+            self._remove_files_added_on_branch()
             git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
             self._update_stale_submodules(read_stream(self._kept))
         except Failed as error:
             remedy = f"The kept worktree {self.folder} cannot follow the branch {self.branch}. Update it by hand."
             raise Failed(remedy, str(error), retryable=False) from error
 
-    def _remove_files_that_the_branch_has(self) -> None:
-        """Delete the uncommitted files that the user has since committed unchanged, because they block the checkout."""
+    def _remove_files_added_on_branch(self) -> None:
+        """Delete the untracked files that have since been added to the branch with identical contents.
+
+        Git would otherwise refuse to check out the branch.
+        """
         added = ("diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", self.branch, "--")
         for name in git_records(self.folder, *added):
             if (self.folder / name).is_file():
@@ -124,14 +141,17 @@ class Worktree:
                     (self.folder / name).unlink()
 
     def _update_stale_submodules(self, kept_commit: str) -> None:
-        """Update the submodules that the branch has moved since `kept_commit`. The next commit would revert them."""
+        """Update the submodules whose commit has changed on the branch since `kept_commit`.
+
+        Otherwise, the next commit would revert those changes.
+        """
         for name, commit in self._initialized_submodules().items():
             checked_out = git(self.folder / name, "rev-parse", "HEAD")
             if checked_out != commit and checked_out in git(self.folder, "ls-tree", kept_commit, "--", name):
                 git(self.folder, "submodule", "--quiet", "update", "--checkout", "--recursive", "--", name)
 
     def _initialized_submodules(self) -> dict[str, str]:
-        """Return the commit that the index has for each submodule that is checked out, by its path."""
+        """Map the path of each checked-out submodule to the commit that the index records for it."""
         return {
             name: commit for name, commit in gitlinks(self.folder).items() if (self.folder / name / ".git").exists()
         }
@@ -158,16 +178,16 @@ class Worktree:
 
     @property
     def _unfinished(self) -> Path:
-        """The file that exists while the worktree is being made or removed."""
+        """The marker file that exists while the worktree is being created or removed."""
         return self.folder.with_name(f"{self.folder.name}.new")
 
     @property
     def _kept(self) -> Path:
-        """The file that exists while the worktree of a finished task is kept. It names the last commit."""
+        """The marker file for a worktree that was kept after its task finished. It contains the last commit id."""
         return self.folder.with_name(f"{self.folder.name}.kept")
 
     def is_damaged(self) -> bool:
-        """Whether a kill or a power cut has left it half made, or so that git cannot read it."""
+        """Return whether the worktree is incomplete or unreadable by git, as after a crash or a power failure."""
         if self._unfinished.exists() or not self.folder.exists():
             return self._unfinished.exists()
         if not (self.folder / ".git").exists():
@@ -176,11 +196,14 @@ class Worktree:
         return not all(git_succeeds(self.folder, *command) for command in commands)
 
     def may_have_work(self) -> bool:
-        """Whether a damaged worktree may have something that its branch lacks."""
+        """Return whether a damaged worktree may contain work that is not on its branch."""
         return not self._unfinished.exists()
 
     def discard(self) -> None:
-        """Make room for a new worktree in place of a damaged one."""
+        """Remove a damaged worktree and its broken git metadata, so that the worktree can be created again.
+
+        If it may contain work, its files are moved aside instead of being deleted.
+        """
         git_folder = common_folder(self.repository)
         if self.may_have_work():
             kept = self.folder.rename(tempfile.mkdtemp(prefix=f"{self.folder.name}.damaged-", dir=self.folder.parent))
@@ -189,7 +212,8 @@ class Worktree:
         for entry in git_folder.glob(f"worktrees/{self.folder.name}*"):  # `git worktree prune` skips a locked one.
             if read_stream(entry / "gitdir").strip("\0\n") in ("", str(self.folder.resolve() / ".git")):
                 shutil.rmtree(entry, ignore_errors=True)
-        for file in git_folder.glob("objects/??/*"):  # Git would take an empty one for stored, and not write it again.
+        # Git would treat an empty object file as stored, and never rewrite it.
+        for file in git_folder.glob("objects/??/*"):
             with suppress(OSError):
                 if not file.name.startswith("tmp") and file.stat().st_size == 0:
                     file.unlink()
@@ -203,15 +227,18 @@ class Worktree:
         return git(self.folder, "rev-parse", "HEAD")
 
     def fork_point(self) -> str:
-        """Return the last commit that it shares with the repository's own checkout, or else the head of that."""
+        """Return the merge base of this worktree and the main checkout, falling back to the main checkout's HEAD."""
         main = git(self.repository, "rev-parse", "HEAD")
         with suppress(Failed):
             return git(self.folder, "merge-base", "HEAD", main)
         return main
 
     def commit(self, message: str, first_commit: str) -> Changes:
-        """Commit what the agent has left. None of its processes may be alive."""
-        # A git that was killed has left its lock.
+        """Commit the agent's uncommitted changes, and return the changes since `first_commit`.
+
+        All of the agent's processes must have exited before this is called.
+        """
+        # A git process that was killed may have left its lock file behind.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
         git(self.folder, "add", "--all")
         if submodules := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
@@ -224,23 +251,25 @@ class Worktree:
         return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
     def _unsaved_paths(self) -> list[str]:
-        """Return the first paths of the work that no commit holds."""
+        """Return up to `LISTED_FILES_MAX` paths whose contents would be lost if the worktree were deleted."""
         paths = {*unsaved_work(self.folder), *unpushed_submodules(self.folder)}
         return listed(sorted(str(path.relative_to(self.folder)) for path in paths))
 
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
-        """Remove the worktree, or keep it if it has work that no commit holds. Return what a result says about that.
+        """Remove the worktree unless it has unsaved work, and return the related fields for the task's result.
 
-        The result names the branch only if that has anything new, or if `keeps_branch` is true.
+        If the task's branch has no commits of its own, it is deleted and left out of the result, unless `keeps_branch`
+        is true.
         """
         commit = self.head()
         branch = git(self.folder, "branch", "--show-current")
-        if not branch:  # The agent has detached HEAD, and nothing would keep its commits.
+        if not branch:  # The agent detached HEAD, so its commits need a branch to keep them.
             branch = f"{self.branch}-{commit[:12]}"
             git(self.folder, "branch", "--force", branch)
         if branch != self.branch:
             self._move_branch_to(commit)
-        sync_file_systems(common_folder(self.repository))  # Also the agent's own commits, before their other copy goes.
+        # Sync all commits, including the agent's own, before the worktree's files are deleted.
+        sync_file_systems(common_folder(self.repository))
         result: dict[str, Any] = {}
         if unsaved := self._unsaved_paths():
             write_synced(self._kept, commit)
@@ -258,7 +287,10 @@ class Worktree:
         return result | {"branch": branch}
 
     def _move_branch_to(self, commit: str) -> None:
-        """Point the task's branch at the work that the agent did on another one, because a follow-up starts from it."""
+        """Move the task's branch to `commit`, after the agent committed its work on a different branch.
+
+        This is needed because a follow-up task starts from the task's branch.
+        """
         with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
             tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
             if not self._is_ancestor(tip, commit):
@@ -266,9 +298,9 @@ class Worktree:
             git(self.folder, "branch", "--force", self.branch, commit)
 
     def _remove_expired(self) -> None:
-        """Remove the repository's worktrees that have been kept for seven days, and checkouts as old as that."""
+        """Delete this repository's kept worktrees, and any leftover check checkouts, once they are seven days old."""
         for checkout in (data_folder() / WORKTREES).glob(f"{CHECKOUT_PREFIX}*"):
-            with suppress(FileNotFoundError):  # Its check has just ended.
+            with suppress(FileNotFoundError):  # The check may have just finished and deleted the folder.
                 if time.time() - checkout.stat().st_mtime > KEPT_SECONDS:
                     remove_folder(checkout)
         for marker in (data_folder() / WORKTREES / folder_key(self.repository)).glob("*.kept"):
@@ -282,30 +314,36 @@ class Worktree:
 
 
 def _remove_worktree(repository: Path, folder: Path) -> None:
-    """Delete a worktree's files, which git cannot do if some are read-only, and then its entry in the repository."""
+    """Delete a worktree's files, then unregister it from the repository.
+
+    The files are deleted first because `git worktree remove` fails if some of them are read-only.
+    """
     remove_folder(folder)
     if not git_succeeds(repository, "worktree", "remove", "--force", str(folder)) and folder.exists():
         logger.warning("Warning: A worktree could not be deleted. Its remaining files are in %s", folder)
 
 
 def listed(paths: Sequence[str]) -> list[str]:
-    """Return the first paths as text that JSON can hold."""
+    """Return the first `LISTED_FILES_MAX` paths, with invalid UTF-8 replaced so that they can be stored as JSON."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
 
 def subject_of(claim: Claim) -> str:
-    """Return what a task has asked for, as the first line of a commit."""
+    """Return a one-line summary of the task, for use as a commit subject."""
     text = claim.title or asked_text(claim.payload) or label(claim)
     return as_title(text, SUBJECT_CHARACTERS_MAX) or f"Task {claim.task_id[:12]}"
 
 
 def commit_message(claim: Claim) -> str:
-    """Return the message for what an agent has left uncommitted. Its trailer names the task for `recovery show`."""
+    """Return the commit message for an agent's uncommitted changes. A trailer gives the task id for `recovery show`."""
     return f"{subject_of(claim)}\n\nRecovery-Task: {claim.task_id[:12]}"
 
 
 def _branch_words(subject: str) -> list[str]:
-    """Return the first words of a text, with only letters and digits: these are safe in git and in a shell."""
+    """Return the first words of `subject` for use in a branch name.
+
+    Only letters and digits are kept, because they are safe both in git and in a shell.
+    """
     text = "".join(letter if unicodedata.category(letter)[0] in "LMN" else " " for letter in subject.lower())
     words = " ".join(text.split())
     start = words.encode()[:BRANCH_WORDS_BYTES_MAX].decode(errors="ignore")
@@ -314,25 +352,26 @@ def _branch_words(subject: str) -> list[str]:
 
 
 def folder_key(folder: Path) -> str:
-    """Return a file name that stands for a folder."""
+    """Return a short hash of a folder's resolved path, for use as a file name."""
     return hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()[:16]
 
 
 def lock_of(place: Path) -> Path:
-    """Return the file that a run locks while it works in a place."""
+    """Return the path of the lock file that a run holds while it works in the folder `place`."""
     return make_data_folder("places") / folder_key(place)
 
 
 def last_run_in(place: Path) -> Path:
-    """Return the folder of the run that has most recently locked a place. Its supervisor has recorded that."""
+    """Return the folder of the last run that worked in `place`, as recorded in the lock file by its supervisor."""
     return Path(os.fsdecode(lock_of(place).read_bytes()))
 
 
 @contextmanager
 def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
-    """Keep other tasks out of a folder, from before an agent's turn until after its check.
+    """Reserve a working folder for one task, from before the agent's turn until after its check.
 
-    A run that has outlived its worker still locks the place. Only the attempt that takes it over may enter then.
+    This blocks until the folder is free. A run whose worker has died still holds the folder's lock. In that case, only
+    the attempt that takes over the run gets the reservation.
     """
 
     def try_reserve() -> bool:
@@ -359,14 +398,17 @@ def _try_lock(file: IO[str]) -> bool:
 
 @contextmanager
 def locked(repository: Path) -> Iterator[None]:
-    """Open or close one worktree of a repository at a time: git fails if it meets one that is half made."""
+    """Hold a per-repository lock while a worktree is being created or removed.
+
+    Git commands fail if they encounter a partially created worktree.
+    """
     with (make_data_folder(WORKTREES) / f"{folder_key(repository)}.lock").open("w") as lock:
         wait_until(lambda: _try_lock(lock), math.inf)
         yield
 
 
 def checked_repository(path: str) -> Path:
-    """Return the top folder of a git repository. Raises Misconfigured."""
+    """Return the root of the git repository at `path`. Raises Misconfigured if it is unusable or has no commits."""
     try:
         git(Path(path), "rev-parse", "--verify", "HEAD")
         return Path(git(Path(path), "rev-parse", "--show-toplevel"))

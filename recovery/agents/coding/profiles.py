@@ -1,6 +1,7 @@
-"""The coding agents that a worker can start: how each begins and resumes a session, and how it says that it has ended.
+"""Profiles of the supported coding agents, which describe how to start each agent and how to read its outcome.
 
-Exit codes say little: an agent that was interrupted may exit with 0. So the events that it prints are read.
+The outcome is read from the events that the agent prints. Exit codes are unreliable, because an interrupted agent may
+exit with 0.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from recovery.agents.reports import (
 __all__ = ["PROFILES", "Profile", "Report", "events", "tokens"]
 
 Server = Mapping[str, Any]
-"""How to start the server of our tools: `command`, `args` and `env`."""
+"""The launch configuration of the `recovery mcp` server, with the keys `command`, `args` and `env`."""
 STOPS: Final = {
     "refusal": "has refused the task",
     "max_tokens": "has reached its limit of tokens",
@@ -35,45 +36,48 @@ STOPS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """One agent. In `start` and `resume`, `{session}` stands for the session id, `{arguments}` for the user's own.
+    """Describes how to run one kind of coding agent, and how to interpret its output.
 
-    The texts are what the agent prints when there is no such session, when nobody is signed in, and when its account
-    has no allowance left.
+    `start` and `resume` are command line templates. `{session}` is replaced with the session id, and `{arguments}` with
+    the user's arguments.
+
+    `no_session`, `not_signed_in` and `limit_reached` are the error phrases that the agent prints when the session does
+    not exist, when the user is not signed in, and when the account has reached its usage limit.
     """
 
     start: tuple[str, ...]
     resume: tuple[str, ...]
     chooses_session: bool
-    """Whether the agent makes the session id itself."""
+    """Whether the agent generates its own session id. If not, the worker generates one."""
     read: Callable[[Sequence[Event]], Report]
     no_session: tuple[str, ...]
     not_signed_in: tuple[str, ...]
     limit_reached: tuple[str, ...]
     tools: Callable[[Server], Sequence[str]]
-    """Returns the arguments that give the agent our tools, and permission to use them."""
+    """A function that returns the agent arguments for loading the `recovery mcp` tools and allowing their use."""
     setup: str | None = None
-    """What its user has to run once, if it takes tools from its own configuration only."""
+    """A one-time command that the user must run if the agent loads MCP servers only from its own configuration."""
     unreachable: tuple[str, ...] = ()
-    """What it prints when its model does not answer, and there is no HTTP status."""
+    """The error phrases that the agent prints when its model does not respond and there is no HTTP status."""
     cancel_seconds: float = 0.0
-    """How long it gets to cancel its turn after SIGTERM, before the processes that it has started get one too."""
+    """How long the agent gets to cancel its turn after SIGTERM, before its subprocesses are terminated too."""
     budget_option: str | None = None
-    """The option that limits how many US dollars a run spends."""
+    """The agent's command line option that limits the cost of a run, in US dollars."""
     saved_cost: Callable[[str], float | None] = lambda _: None
-    """Returns what a session has cost by the agent's own files, for a run that has ended without saying so."""
+    """A function that reads a session's cost from the agent's own files, for runs that did not report a cost."""
     no_access: tuple[str, ...] = ()
-    """What it prints for a model that does not exist, or is not part of the account's plan."""
+    """The error phrases that the agent prints if the model does not exist or is not in the account's plan."""
     no_key: tuple[str, ...] = ()
-    """What it prints when the variable with its key is not set."""
+    """The error phrases that the agent prints if the environment variable for its API key is not set."""
     stops: Mapping[str, str] = field(default_factory=lambda: STOPS)
-    """What it has done if its turn ends for one of these reasons."""
+    """Maps each stop reason of an unsuccessful turn to the phrase that describes it in the error message."""
     tested: tuple[str, ...] = ()
-    """The releases with which `make hosts` has passed."""
+    """The agent versions that have passed the `make hosts` tests."""
     applies_new_arguments: bool = False
-    """Whether a resumed session is sure to follow the present arguments, and not those with which it began."""
+    """Whether a resumed session is guaranteed to use the current arguments instead of its original ones."""
 
     def command(self, session: str | None, arguments: Sequence[str], *, resumes: bool) -> list[str]:
-        """Return the command line."""
+        """Return the command line that starts or resumes a session."""
         words: list[str] = []
         for word in self.resume if resumes else self.start:
             words += arguments if word == "{arguments}" else [word.replace("{session}", session or "")]
@@ -81,14 +85,21 @@ class Profile:
 
 
 def tools_of_claude(server: Server) -> Sequence[str]:
-    """As texts in the command line. The user may give `--allowedTools` too, and only the last one would count."""
+    """Return the Claude Code arguments that load the `recovery mcp` server and allow its tools.
+
+    The permission is passed with `--settings` rather than `--allowedTools`. The user may pass `--allowedTools` too, and
+    only the last occurrence takes effect.
+    """
     settings = {"permissions": {"allow": ["mcp__recovery"]}}
     servers = {"mcpServers": {"recovery": dict(server)}}
     return "--mcp-config", json.dumps(servers), "--settings", json.dumps(settings)
 
 
 def tools_of_codex(server: Server) -> Sequence[str]:
-    """As settings. Without `required`, it does not wait until the server is there."""
+    """Return the `-c` arguments that make Codex load the `recovery mcp` server.
+
+    The server is marked as `required`, because Codex otherwise does not wait for it to start.
+    """
     environment = ", ".join(f"{name} = {json.dumps(value)}" for name, value in server["env"].items())
     settings = {
         "command": json.dumps(server["command"]),
@@ -125,10 +136,10 @@ PROFILES: Final[Mapping[str, Profile]] = {
         not_signed_in=("401 Unauthorized", "Not logged in", "codex login", "sign in again"),
         limit_reached=("usage limit", "429 Too Many Requests", "Quota exceeded", "out of credits", "spend cap",
                        "rate limit exceeded"),
-        # Not "stream disconnected", with which it also reports an answer that was filtered or too long.
+        # "stream disconnected" is omitted, because Codex also prints it for a filtered or overlong answer.
         unreachable=("experiencing high demand", "is at capacity", "error sending request", "stream closed before",
                      "idle timeout waiting for", "error decoding response body", "websocket closed"),
-        # Of an unknown model, it prints only the provider's own sentence.
+        # For an unknown model, Codex prints only the provider's own error message.
         no_access=("To use Codex with your ChatGPT plan", "does not exist or you do not have access",
                    "The requested model", "model is not supported", "Model not found", "model_not_found"),
         no_key=("Missing environment variable",),

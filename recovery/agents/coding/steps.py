@@ -1,4 +1,7 @@
-"""The steps of a coding agent. A tool notes one in the run's folder, and the worker takes it after the turn."""
+"""Let a coding agent wait for other tasks or for a person's answer.
+
+An MCP tool saves the requested step in the run's folder. The worker executes the step after the agent's turn ends.
+"""
 
 from __future__ import annotations
 
@@ -49,25 +52,34 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class AgentSteps:
-    """Notes and takes the step of one run. The agent may call the queues `sends_to`, and ask the people `asks`."""
+    """Saves the step that an agent requests during a run, and executes it after the turn.
+
+    The agent may call the queues in `sends_to`, and ask the people in `asks`.
+    """
 
     run: Path
     sends_to: Sequence[str]
     asks: Sequence[str]
 
     def note(self, step: dict[str, Any], settings: Settings) -> None:
-        """Check a step while the agent can still correct it. Raises ValueError or InvalidEnvelope."""
+        """Validate a requested step, and save it in the run's folder.
+
+        Raises ValueError or InvalidEnvelope for an invalid step, so that the agent can correct it in the same turn.
+        """
         new_steps.call_step("", FIRST_STEP, self._messages(step), settings)
         if self.is_noted() and self._read() != step:
             raise ValueError("You can wait for one thing in a turn, and already do. End your turn, then try again.")
         write_json(self.run / NOTED, step)
 
     def is_noted(self) -> bool:
-        """Whether the agent wants to wait."""
+        """Return whether the agent requested a step during this run."""
         return (self.run / NOTED).exists()
 
     def take(self) -> None:
-        """Raise Suspended for the noted step. It is checked again, since the agent's shell can write the file."""
+        """Execute the saved step, which suspends the task by raising Suspended.
+
+        The step is validated again, because the agent can modify the file from its shell.
+        """
         try:
             messages = self._messages(step := self._read())
         except (ValueError, LookupError, TypeError, RecoveryError) as error:
@@ -99,7 +111,10 @@ class AgentSteps:
 
 
 class WaitingTools:
-    """The MCP tools that note a step. `refusal` is the error that tells the agent why not."""
+    """The MCP tools `call_tasks` and `ask_person`, with which an agent requests a step.
+
+    `refusal` is the exception class that reports an error to the agent.
+    """
 
     def __init__(self, steps: AgentSteps, settings: Callable[[], Settings], refusal: type[Exception]) -> None:
         self._steps = steps
@@ -127,5 +142,5 @@ class WaitingTools:
 
 
 def prompt_payload(prompt: str, data: Any) -> dict[str, Any]:
-    """Return the payload of a task that an agent sends."""
+    """Build the payload for a task that an agent sends, from its prompt and optional data."""
     return {"prompt": prompt} | ({"data": data} if data is not None else {})

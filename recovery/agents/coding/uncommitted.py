@@ -1,4 +1,4 @@
-"""Sorts what a worktree's commit lacks into dependencies, disposable files, and work (clauses 15.18 and 15.21)."""
+"""Classify a worktree's uncommitted files as dependencies, disposable files or work (clauses 15.18 and 15.21)."""
 
 from __future__ import annotations
 
@@ -22,21 +22,27 @@ CACHES: Final = (
     ".svelte-kit", ".tox", ".turbo", "__pycache__", "_build", "_version.py", "htmlcov",
 )  # fmt: skip
 AMBIGUOUS: Final = ("build", "coverage", "dist", "obj", "out", "target", "vendor")
-"""Source folders have these names too, so they are deleted only at the top of a repository or beside a project file."""
+"""Folder names that are used both for build output and for source code.
+
+Such a folder is disposable only if it is in the repository's root, or next to a project file such as `package.json`.
+"""
 PROJECT_FILES: Final = (
     "*.csproj", "CMakeLists.txt", "Cargo.toml", "Gemfile", "build.gradle*", "composer.json", "go.mod", "package.json",
     "pom.xml", "pyproject.toml", "setup.py",
 )  # fmt: skip
 FILES_OF_FOLDER_MAX: Final = 10
-"""An ignored folder with more files of work than this is named as a whole, so that it does not hide other work."""
+"""The most unsaved files to list individually for one ignored folder.
+
+If there are more, the folder is listed instead, so that its files do not crowd out other unsaved work.
+"""
 IGNORED: Final = "!! "
-"""How `git status --porcelain` marks an ignored path."""
+"""The prefix of an ignored path in the output of `git status --porcelain`."""
 
 
 def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Iterator[Path]:
-    """Yield a repository's ignored dependencies, and the ignored paths that match a pattern of `--check-copy`.
+    """Yield the git-ignored paths to copy into a check's checkout: dependencies, and matches of `--check-copy`.
 
-    `top` is the worktree, or one of its submodules.
+    `top` is the root of the worktree, or of one of its submodules.
     """
     sources = _source_folders(top)
 
@@ -54,7 +60,7 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
 
 
 def ignored_paths(top: Path) -> list[Path]:
-    """Return what git ignores, with a folder as one path, and with the caches last."""
+    """Return the git-ignored paths, sorted with caches last. An ignored folder is listed without its contents."""
     return sorted(_ignored(top), key=lambda path: (_is_cache(path, top), path))
 
 
@@ -93,7 +99,7 @@ def unsaved_work(top: Path) -> Iterator[Path]:
 
 
 def _changed_clones(folder: Path) -> Iterator[Path]:
-    """Yield the clones below a folder that have unpushed commits or new or modified files."""
+    """Yield the git clones inside a folder that have unpushed commits or uncommitted changes."""
     for parent, folders, _ in () if folder.is_symlink() else os.walk(folder):
         if ".git" in folders:
             folders.remove(".git")
@@ -102,14 +108,17 @@ def _changed_clones(folder: Path) -> Iterator[Path]:
                 changed = (_lineage(clone / record[3:], clone) for record in _status(clone))
                 has_files = any(not any(_is_disposable(path, clone) for path in lineage) for lineage in changed)
                 is_changed = has_files or _has_unpushed_commits(clone)
-            except Failed:  # Git cannot read it, so it may have work.
+            except Failed:  # Git cannot read the clone, so assume that it contains work.
                 is_changed = True
             if is_changed:
                 yield clone
 
 
 def unpushed_submodules(worktree: Path) -> Iterator[Path]:
-    """Yield the submodules whose repositories have unpushed commits. These outlast `git submodule deinit`."""
+    """Yield the paths of the submodules that have unpushed commits.
+
+    This includes deinitialized submodules, because `git submodule deinit` keeps their repositories.
+    """
     modules = worktree / git(worktree, "rev-parse", "--git-path", "modules")
     for git_folder in (config.parent for config in modules.rglob("config")):
         if (git_folder / "objects").is_dir() and _has_unpushed_commits(git_folder, "--git-dir=.", "--work-tree=."):
@@ -118,15 +127,17 @@ def unpushed_submodules(worktree: Path) -> Iterator[Path]:
 
 def _has_unpushed_commits(repository: Path, *options: str) -> bool:
     shallow = repository / git(repository, *options, "rev-parse", "--git-path", "shallow")
-    fetched = shallow.read_text().split() if shallow.exists() else []  # One fetched by its id is on no remote branch.
+    # A commit that was fetched by its id is on no remote branch, but is not unpushed work.
+    fetched = shallow.read_text().split() if shallow.exists() else []
     local = ("HEAD", "--branches", "--reflog")
     return bool(git(repository, *options, "rev-list", "--max-count=1", *local, "--not", "--remotes", *fetched, "--"))
 
 
 def _source_folders(top: Path) -> set[Path]:
-    """Return the folders that have tracked files, and so hold sources even if they are named `vendor` or `build`.
+    """Return the folders that contain tracked files. They count as source code even if named `vendor` or `build`.
 
-    A README or a `.gitkeep` is no source. Nor does a hidden folder count: `.yarn` has both tracked files and a cache.
+    READMEs and dotfiles such as `.gitkeep` are disregarded. Hidden folders are excluded, because a folder such as
+    `.yarn` contains both tracked files and a cache.
     """
     files = (PurePath(name) for name in git_records(top, "ls-files", "-z"))
     parents = {file.parent for file in files if not file.name.startswith((".", "README"))}
@@ -135,18 +146,21 @@ def _source_folders(top: Path) -> set[Path]:
 
 
 def _status(top: Path, *options: str) -> list[str]:
-    """Return the records of `git status`, whatever the user's configuration hides."""
+    """Return the records of `git status --porcelain`, overriding any user settings that would hide files."""
     everything = ("--untracked-files=all", "--ignore-submodules=all", "--no-renames")
     return git_records(top, "status", "--porcelain", "-z", *everything, *options)
 
 
 def _ignored(top: Path) -> list[Path]:
-    """Return the paths that git ignores. An ignored folder is one path."""
+    """Return the git-ignored paths. An ignored folder is listed without its contents."""
     return [top / record[3:] for record in _status(top, "--ignored=matching") if record.startswith(IGNORED)]
 
 
 def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iterator[Path]:
-    """Yield the files below these paths. A folder that is unreadable, or for which `is_leaf` is true, is one path."""
+    """Walk the given paths recursively, and yield their files.
+
+    A folder that is unreadable, or for which `is_leaf` returns True, is yielded itself instead of being entered.
+    """
     paths = list(starts)
     while paths:
         path = paths.pop()
@@ -157,7 +171,7 @@ def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iter
 
 
 def _lineage(path: Path, top: Path) -> list[Path]:
-    """Return a path, and the folders between it and `top`."""
+    """Return a path followed by its parent folders, up to but not including `top`."""
     return [path, *path.parents][: len(path.parts) - len(top.parts)]
 
 

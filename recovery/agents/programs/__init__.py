@@ -1,1 +1,1 @@
-"""Any program as a handler: its runs and its steps."""
+"""Run an external program as a task handler, supervise its processes, and execute the steps that it requests."""

@@ -1,4 +1,4 @@
-"""Passes what a program prints on to the log of its task. An agent's events become lines that people can read."""
+"""Copy a program's output to its task's log, converting a coding agent's JSON events to readable lines."""
 
 from __future__ import annotations
 
@@ -14,44 +14,44 @@ from recovery.agents.reports import Event, _list, _object, _text, events, last_e
 from recovery.model.fields import shortened
 
 READ_BYTES_MAX: Final = 256 * 1024
-"""Of more new output than this, only the end is read."""
+"""The most output to read at once. If there is more new output than this, its beginning is skipped."""
 ACTION_CHARACTERS: Final = 200
 SUBJECTS: Final = ("command", "file_path", "path", "pattern", "url", "query", "tool", "description", "title")
-"""The fields that say best what an agent does with a tool."""
+"""The fields that best describe an agent's tool call, in order of preference."""
 
 
 class Relay:
-    """Follows the standard output and error of one run."""
+    """Copies the standard output and standard error of one run to the task's log."""
 
     def __init__(self, folder: Path, *, has_events: bool) -> None:
-        self._output = _Stream(folder / "output")
-        self._errors = _Stream(folder / "errors")
+        self._output = _FileFollower(folder / "output")
+        self._errors = _FileFollower(folder / "errors")
         self._has_events = has_events
-        self._unfinished = ""
-        self._is_in_line = False
+        self._partial_line = ""
+        self._is_mid_line = False
 
     def pass_on(self) -> None:
-        """Report what is new."""
+        """Log the output that the program has written since the last call."""
         output = self._output.read()
         if output and self._has_events:
-            lines, _, self._unfinished = (self._unfinished[-READ_BYTES_MAX:] + output).rpartition("\n")
-            output = "".join(map(self._text_of, events(lines)))
+            lines, _, self._partial_line = (self._partial_line[-READ_BYTES_MAX:] + output).rpartition("\n")
+            output = "".join(map(self._format_event, events(lines)))
         if text := self._errors.read() + output:
             handlers.log(text, end="")
 
-    def _text_of(self, event: Event) -> str:
-        if event.get("type") == "text":  # Grok and ACP send what is said in pieces.
+    def _format_event(self, event: Event) -> str:
+        if event.get("type") == "text":  # Grok and ACP stream a message in chunks.
             text = _text(event.get("data"))
         elif (lines := list(readable(event))) or event.get("type") == "end":
-            text = "\n" * self._is_in_line + "".join(lines)
+            text = "\n" * self._is_mid_line + "".join(lines)
         else:
             text = ""
-        self._is_in_line = not text.endswith("\n") if text else self._is_in_line
+        self._is_mid_line = not text.endswith("\n") if text else self._is_mid_line
         return text
 
 
-class _Stream:
-    """A file that grows. The supervisor may cut off its beginning."""
+class _FileFollower:
+    """Reads a growing file incrementally. The supervisor may truncate the file between two reads."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -71,7 +71,10 @@ class _Stream:
 
 
 def readable(event: Event) -> Iterator[str]:
-    """Yield what an agent says, and which tools it uses. What the tools return is left out: it can be any file."""
+    """Yield log lines for the messages, tool calls and errors in an agent's event.
+
+    Tool results are omitted, because they can contain the contents of any file.
+    """
     item = _object(event.get("item"))
     match event.get("type"):
         case "assistant":  # Claude Code
@@ -79,23 +82,23 @@ def readable(event: Event) -> Iterator[str]:
                 if block.get("type") == "text":
                     yield f"{_text(block.get('text'))}\n"
                 elif block.get("type") == "tool_use":
-                    yield _action(block.get("name"), _object(block.get("input")))
+                    yield _format_tool_call(block.get("name"), _object(block.get("input")))
         case "item.started":  # Codex
-            yield _action(item.get("type"), item)
+            yield _format_tool_call(item.get("type"), item)
         case "item.completed" if item.get("type") == "agent_message":
             yield f"{_text(item.get('text'))}\n"
         case "tool_call":  # Grok
-            yield _action(event.get("toolName"), _object(event.get("rawInput")))
+            yield _format_tool_call(event.get("toolName"), _object(event.get("rawInput")))
         case "tool":  # ACP
-            yield _action(event.get("kind"), event)
+            yield _format_tool_call(event.get("kind"), event)
         case "denied":
-            yield _action("denied", event)
+            yield _format_tool_call("denied", event)
         case "retrying":  # Codex App Server
             yield f"Error: {_text(event.get('message'))}\n"
         case "error" | "turn.failed":
             yield f"Error: {last_error([event]) or _text(event.get('status'))}\n"
 
 
-def _action(tool: object, details: Event) -> str:
+def _format_tool_call(tool: object, details: Event) -> str:
     subject = next(filter(None, (_text(details.get(name)) for name in SUBJECTS)), "")
     return shortened(f"[{_text(tool)}] {subject}", ACTION_CHARACTERS) + "\n"

@@ -1,4 +1,4 @@
-"""`recovery work --then`: the result of a program or an agent becomes the next task."""
+"""Implement `recovery work --then`, which forwards the result of a program or an agent as a new task."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ Program = Callable[[Any, Claim], Any]
 
 
 def handing_on(queue: Queue, program: Program, then: Sequence[str]) -> Program:
-    """Return a handler that sends each result to the queues `then`, in the transaction that stores it."""
+    """Wrap a handler so that each result is also sent as a new task to every queue in `then`.
+
+    The new tasks are sent in the same transaction that stores the result.
+    """
     if queue.settings.principal is None:
         raise Misconfigured("To forward results, the worker needs a name: --as NAME.")
     names = checked_names(list(dict.fromkeys(then)), "--then")
@@ -30,7 +33,10 @@ def handing_on(queue: Queue, program: Program, then: Sequence[str]) -> Program:
 
 
 def payload_of(result: Any) -> dict[str, Any]:
-    """A payload is an object. A text gets the form that `recovery send` gives it."""
+    """Convert a result to a task payload, which must be a JSON object.
+
+    A string becomes `{"prompt": ...}`, as with `recovery send`. Any other non-object becomes `{"result": ...}`.
+    """
     if isinstance(result, dict):
         return result
     return {"prompt": result} if isinstance(result, str) else {"result": result}

@@ -1,12 +1,17 @@
-"""`recovery call`, `ask`, `wait-for`, `sleep` and `once`: the steps of a program, which its worker takes for it.
+"""The commands with which a script takes steps: `recovery call`, `ask`, `wait-for`, `sleep` and `once`.
 
-A script starts these again on every replay, so this file also runs by itself, with only the standard library. It talks
-to the worker through files in the folder `steps` of the run, which a later worker can read too:
+Each command passes its step to the worker, which executes it. A script runs these commands again on every replay, so
+they must start quickly. This file therefore also runs as a standalone script, and imports only the standard library.
 
-- `N.request`, `N.reply`: step N, and what its command prints. A step that has to wait gets no reply.
-- `N.run`, `N.output`, `N.outcome`: the worker has no value for `once`; what its command printed, and its exit code
-- `error`: why the task must fail
-- `waiting-PID`: a command waits for the worker, so the program must be killed without warning
+The commands communicate with the worker through files in the run's `steps` folder. A worker that takes over the run can
+read the same files:
+
+- `N.request`: the request for step N
+- `N.reply`: the output and exit code for the command of step N. A step that suspends the task gets no reply.
+- `N.run`: created by the worker if a `once` step has no stored value, so that its command must be run
+- `N.output`, `N.outcome`: the output and the exit code of the command that `once` ran
+- `error`: the reason why the task must fail
+- `waiting-PID`: exists while a command waits for the worker. The program is then stopped with SIGKILL, not SIGTERM.
 """
 
 from __future__ import annotations
@@ -33,9 +38,9 @@ DESCRIPTIONS: Final = {
 EACH_BYTES_MAX: Final = 256 * 1024 * 1024
 BATCH_MAX: Final = 10_000
 JSON_DEPTH_MAX: Final = 32
-"""As in `recovery.model.validation`, which this file cannot import."""
+"""A copy of the nesting limit in `recovery.model.validation`, which this file cannot import."""
 LINE: Final = re.compile(rb"(?<![^\r\n])[^\S\r\n]*+\S[^\r\n]*")
-"""One that is not blank."""
+"""Matches a non-blank line."""
 REPLAYED: Final = (
     "This command is a step in a script run by `recovery work`. After each wait, the script runs again "
     "from the top, and completed steps print their stored results immediately."
@@ -49,14 +54,17 @@ NOT_STARTED: Final = 127
 
 
 class Parser(argparse.ArgumentParser):
-    """Raises ValueError, since a script could take an exit code for an answer."""
+    """An argument parser that raises ValueError instead of exiting.
+
+    A script could mistake the exit code of a usage error for the outcome of the step.
+    """
 
     def error(self, message: str) -> NoReturn:
         raise ValueError(message)
 
 
 def make_parser(verb: str) -> Parser:
-    """Return the parser of one command."""
+    """Return the argument parser for a step command, such as `call` or `ask`."""
     parser = Parser(f"recovery {verb}", None, DESCRIPTIONS[verb], REPLAYED, allow_abbrev=False, add_help=False)
     add = parser.add_argument
     if verb == "call":
@@ -95,7 +103,7 @@ def make_parser(verb: str) -> Parser:
 
 
 def read_request(verb: str, arguments: list[str]) -> dict[str, Any]:
-    """Return the step that a command line asks for. Raises ValueError or OSError."""
+    """Parse a step command's arguments into a request for the worker. Raises ValueError or OSError."""
     parser = make_parser(verb)
     parse = parser.parse_args if verb == "once" or "--" in arguments else parser.parse_intermixed_args
     request = vars(parse(arguments)) | {"verb": verb}
@@ -117,7 +125,7 @@ def read_request(verb: str, arguments: list[str]) -> dict[str, Any]:
 
 
 def read_lines(file: str) -> list[tuple[int, bytes]]:
-    """Return the lines of --each that are not empty, with their numbers. Raises ValueError or OSError."""
+    """Return the non-blank lines of the `--each` file, with their line numbers. Raises ValueError or OSError."""
     with sys.stdin.buffer if file == "-" else Path(file).open("rb") as stream:
         content = stream.read(EACH_BYTES_MAX + 1)
     if len(content) > EACH_BYTES_MAX:
@@ -142,7 +150,10 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
 
 
 def parse_payload(text: str | bytes, place: str) -> Any:
-    """Return a payload, which the worker checks. Raises ValueError."""
+    """Parse a payload as JSON, and leave further validation to the worker.
+
+    Raises ValueError for invalid JSON. `place` names the source of the text in the error message.
+    """
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:
@@ -154,14 +165,17 @@ def parse_payload(text: str | bytes, place: str) -> Any:
 
 
 def write_json(file: Path, value: object) -> None:
-    """Write a file that no reader sees half written."""
+    """Write a value to a JSON file atomically, so that readers never see a partial file."""
     part = file.with_name(f"{file.name}.{os.getpid()}.part")
     part.write_text(json.dumps(value))
     part.rename(file)
 
 
 def tell_and_wait(file: Path, value: object, *answers: Path) -> Path:
-    """Write a file for the worker, and return the first of its answers that exists. Without one, block for good."""
+    """Write `value` to `file` for the worker, then wait until one of the `answers` files exists and return its path.
+
+    If no `answers` are given, block until the process is killed.
+    """
     waiting = file.with_name(f"waiting-{os.getpid()}")
     waiting.touch()
     write_json(file, value)
@@ -173,8 +187,8 @@ def tell_and_wait(file: Path, value: object, *answers: Path) -> Path:
 
 
 def run_command(command: list[str], output: Path) -> int:
-    """Run the command of `once`, and return its exit code."""
-    import subprocess  # A replay does not need it.
+    """Run the command of a `once` step, write its standard output to `output`, and return its exit code."""
+    import subprocess  # Imported late, so that replayed steps start faster.
 
     with output.open("wb") as stream:
         try:
@@ -185,7 +199,7 @@ def run_command(command: list[str], output: Path) -> int:
 
 
 def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
-    """Hand a step to the worker, and return the reply."""
+    """Send a step request to the worker, wait for the reply, and return it."""
     with (steps / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -199,7 +213,7 @@ def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
 
 
 def main(verb: str, arguments: list[str]) -> int:
-    """Run one of the commands, and return its exit code."""
+    """Run the step command `verb`, and return its exit code."""
     steps = Path(os.environ.get("RECOVERY_RUN") or os.devnull, "steps")
     if arguments[:1] in (["-h"], ["--help"]):
         make_parser(verb).print_help()
@@ -210,14 +224,14 @@ def main(verb: str, arguments: list[str]) -> int:
             "\nA coding agent uses its tools call_tasks and ask_person instead.\n"
         )
         return 2
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # Unlike SIG_IGN, this is not inherited.
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # Unlike SIG_IGN, a handler is not inherited.
         signal.signal(number, lambda *_: None)
     try:
         try:
             reply = take_step(steps, read_request(verb, arguments))
         except (ValueError, OSError) as error:
             tell_and_wait(steps / "error", f"recovery {verb}: {error}. See: recovery {verb} --help")
-    except OSError:  # With a full disk, the worker cannot be told. The script must not go on all the same.
+    except OSError:  # The error cannot be reported, as on a full disk, but the script must still stop.
         os.killpg(0, signal.SIGKILL)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     sys.stdout.buffer.write(reply["output"].encode())

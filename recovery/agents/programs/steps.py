@@ -1,6 +1,7 @@
-"""The worker's side of `recovery call`, `ask`, `wait-for`, `sleep` and `once`. `step_commands` describes the files.
+"""Execute, in the worker, the steps that a script requests with commands such as `recovery call` and `once`.
 
-A worker that takes a run over answers all its requests again from the first, and so reaches the same step.
+`step_commands` describes the request and reply files. A worker that takes over a run processes all of the run's
+requests again from the beginning, and so arrives at the same step as the previous worker.
 """
 
 from __future__ import annotations
@@ -38,15 +39,22 @@ from recovery.worker.endings import NO_SENDER
 from recovery.worker.replay import Step, current_replay, outcome_of, value_of
 
 FAILED_FOR_GOOD: Final = 65
-"""The exit code of a program that would fail again with this payload (EX_DATAERR), and of a call that is not done."""
+"""The exit code (EX_DATAERR) with which a program fails its task without further attempts.
+
+A step command also exits with this code if the task, question or event that it waited for did not succeed.
+"""
 QUICK_POLL_SECONDS: Final = 0.005
 QUICK_POLLS: Final = 30
-"""On a replay, one step follows another at once."""
+"""How many times to poll at the short interval after a step, because replayed steps follow each other quickly."""
 Reply = dict[str, Any]
 
 
 def prepare_steps(run: Path, search_path: str | None) -> None:
-    """Let the program of a run take steps, with a `recovery` in its PATH that imports no library for them."""
+    """Create the run's `steps` folder, and a `recovery` launcher script for the program's PATH.
+
+    The launcher runs step commands directly, to avoid importing the package. It passes all other commands to the full
+    CLI.
+    """
     for name in ("steps", "bin"):
         (run / name).mkdir()
     quick = shlex.join([sys.executable, "-IS", step_commands.__file__])
@@ -59,9 +67,12 @@ def prepare_steps(run: Path, search_path: str | None) -> None:
 
 
 class ProgramSteps:
-    """Takes the steps of one run. Its methods raise `Suspended` for a step that waits, and whatever fails the attempt.
+    """Executes the steps that the program of one run requests.
 
-    The generators yield instead of blocking: during an outage, the supervisor must still see that its worker lives.
+    The methods raise `Suspended` if a step has to wait, and another exception if the attempt fails.
+
+    Internally, generators yield instead of blocking. This lets the worker keep sending heartbeats to the supervisor
+    during a database outage.
     """
 
     def __init__(self, run: Path, settings: Settings) -> None:
@@ -72,30 +83,34 @@ class ProgramSteps:
         self._quick_polls = 0
         self._has_ended = False
         self._running: tuple[Step, Path] | None = None
-        """The last new `once`, and the file for its exit code."""
+        """The most recent `once` step whose command had to be run, and the file that receives its exit code."""
         self.failed_call: CallFailed | None = None
-        """The last one that the program was told of."""
+        """The error of the most recent failed call that was reported to the program."""
 
     def look(self) -> None:
-        """Answer what the program has requested, then pause for a moment."""
+        """Process the program's pending step requests, then sleep briefly."""
         next(self._serving)
         self._quick_polls -= 1
         time.sleep(QUICK_POLL_SECONDS if self._quick_polls > 0 else POLL_SECONDS)
 
     def finish(self) -> None:
-        """Take the steps that a program has left behind: if one waits, its exit code and output mean nothing."""
+        """Process the step requests that remain after the program has exited.
+
+        If one of these steps has to wait, the task is suspended, and the program's exit code and output are ignored.
+        """
         self._has_ended = True
-        with suppress(Misconfigured):  # Under a worker, even a run without any step is compared with the stored ones.
+        # Start the replay, so that even a run without steps is compared with the stored steps.
+        with suppress(Misconfigured):
             current_replay()
         if any(self._folder.glob("waiting-*")):
-            (self._run / "stop").touch()  # No later attempt may take it for a result.
+            (self._run / "stop").touch()  # Keep later attempts from treating this run's output as a result.
         for _ in self._serving:
             handlers.raise_if_interrupted()
 
     def _serve(self) -> Iterator[None]:
         for number in itertools.count():
             file = self._folder / f"{number}.request"
-            if not (yield from self._appears(file)):
+            if not (yield from self._wait_for_file(file)):
                 return
             self._raise_error()
             request = json.loads(file.read_text())
@@ -103,8 +118,8 @@ class ProgramSteps:
             step_commands.write_json(file.with_suffix(".reply"), {"output": "", "errors": "", "code": 0} | reply)
             self._quick_polls = QUICK_POLLS
 
-    def _appears(self, *files: Path) -> Generator[None, None, bool]:
-        """Wait for any of these files, or for the end of the program. Return whether the first one exists."""
+    def _wait_for_file(self, *files: Path) -> Generator[None, None, bool]:
+        """Yield until one of the files exists or the program has exited. Return whether the first file exists."""
         while not (any(map(Path.exists, files)) or self._has_ended):
             self._raise_error()
             yield
@@ -118,7 +133,7 @@ class ProgramSteps:
     def _wait(self, request: dict[str, Any]) -> Generator[None, None, Reply]:
         name = request.get("name")
         if request["verb"] == "sleep":
-            yield from _looked_up(name, partial(wanted_steps.sleep, name, _seconds(request["span"])))
+            yield from _look_up_step(name, partial(wanted_steps.sleep, name, _seconds(request["span"])))
             return {}
         if self._settings.principal is None:
             raise WorkerProblem(NO_SENDER, seconds=math.inf)
@@ -142,10 +157,10 @@ class ProgramSteps:
             if not messages:
                 return {}
             wanted = partial(wanted_steps.call, name, messages, self._settings, is_single=not request.get("is_each"))
-        step = yield from _looked_up(name, wanted)
-        return self._printed(step.items, as_json=request["json"], is_one_event=len(request.get("events", ())) == 1)
+        step = yield from _look_up_step(name, wanted)
+        return self._format_reply(step.items, as_json=request["json"], is_one_event=len(request.get("events", ())) == 1)
 
-    def _printed(self, items: Sequence[StepItem], *, as_json: bool, is_one_event: bool) -> Reply:
+    def _format_reply(self, items: Sequence[StepItem], *, as_json: bool, is_one_event: bool) -> Reply:
         reply: Reply = {}
         try:
             lines = [result_as_text(value["payload"] if is_one_event else value) for value in map(value_of, items)]
@@ -162,7 +177,7 @@ class ProgramSteps:
         (program, *arguments) = request["command"]
         function = Path(program).name.encode(errors="replace")[:KEY_BYTES_MAX].decode(errors="ignore")
         hashed = hash_arguments(partial(print, *map(ascii, arguments)))
-        step = yield from _looked_up(name, partial(wanted_steps.once, name, function, hashed, self._settings))
+        step = yield from _look_up_step(name, partial(wanted_steps.once, name, function, hashed, self._settings))
         if step.items:
             return {"output": result_as_text(value_of(step.items[0]))}
         replay = current_replay()
@@ -170,22 +185,25 @@ class ProgramSteps:
         self._running = step, file(".outcome")
         file(".run").touch()
         self._quick_polls = QUICK_POLLS
-        if not (yield from self._appears(file(".outcome"), self._folder / f"{number + 1}.request")):
+        if not (yield from self._wait_for_file(file(".outcome"), self._folder / f"{number + 1}.request")):
             raise Failed("`recovery once` was ended before its command", tail(self._run / "errors"))
         if code := json.loads(file(".outcome").read_text()):
             details = tail(self._run / "errors") or tail(file(".output"))
             raise Failed(f"exit code {code} in `recovery once`", details, retryable=code != FAILED_FOR_GOOD)
         self.keep_output()
         if not isinstance(step.returned[0], str):
-            most = self._settings.result_bytes_max
-            problem = f"`recovery once` stores up to {most} bytes of UTF-8. Write other output to a file"
+            bytes_max = self._settings.result_bytes_max
+            problem = f"`recovery once` stores up to {bytes_max} bytes of UTF-8. Write other output to a file"
             raise Failed(problem, retryable=False)
         with replay.guarded():
-            yield from _finished(replay.store(step))
+            yield from _wait_for_future(replay.store(step))
         return {"output": step.returned[0]}
 
     def keep_output(self) -> None:
-        """Let the worker store what the command of `once` has printed, if that has succeeded, however the run ends."""
+        """Attach the output of a successful `once` command to its step, so that the worker stores it.
+
+        This is also called when the run fails or is interrupted, so that the output is not lost.
+        """
         if self._running is None:
             return
         step, outcome = self._running
@@ -195,20 +213,23 @@ class ProgramSteps:
             try:
                 step.returned.append(data.decode() if len(data) <= self._settings.result_bytes_max else data)
             except UnicodeDecodeError:
-                step.returned.append(data)  # It cannot be stored, and a retry warns of that.
+                step.returned.append(data)  # Bytes cannot be stored as a value, so a retry warns about this step.
 
 
-def _looked_up(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
-    """A script has no `except`, so any step without a name may be a cleanup."""
+def _look_up_step(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
+    """Look up a step in the current replay and return it, yielding while the database works.
+
+    Every unnamed step is marked as a possible cleanup step, because a script has no `except` block from which to tell.
+    """
     replay = current_replay()
     with replay.guarded():
         step = Step(wanted(), may_be_cleanup=name is None)
         for future in replay.look_up(step):
-            yield from _finished(future)
+            yield from _wait_for_future(future)
     return step
 
 
-def _finished(future: Future[Any]) -> Iterator[None]:
+def _wait_for_future(future: Future[Any]) -> Iterator[None]:
     while not wait([future], POLL_SECONDS).done:
         yield
     future.result()

@@ -1,17 +1,18 @@
-"""Start a program, and end every process that it leaves behind: `python supervisor.py FOLDER`.
+"""Run a program, and terminate every process that it leaves behind: `python supervisor.py FOLDER`.
 
-It is a process of its own, so that somebody looks after the program when its worker dies. It uses only Python's
-standard library. The folder has these files:
+The supervisor is a separate process, so the program stays supervised if its worker dies. It uses only the standard
+library. The run's folder contains these files:
 
-- `run.json`: what to do, written by the worker
-- `input`, `output`, `errors`: the standard streams of the program; of a long `errors`, only the end is kept
-- `lock`: locked for as long as this process lives
-- `alive`: touched by the worker while it lives; if that stops, and no other worker takes over, the program ends
-- `stop`: created by the worker if the program must end
-- `mcp.json`: what the tools of an agent need, also the password of the database; removed at the end
-- `bin`, `steps`: for a program that can take steps, the first folder of its PATH, and the files of `step_commands`
-- `end.json`: written last, when no process of the program lives any more, and what it has written is on the disk
-- `check-*`: the same kind of folder for each check of an agent's work
+- `run.json`: the command and its options, written by the worker
+- `input`, `output`, `errors`: the program's standard streams; if `errors` grows too long, only its end is kept
+- `lock`: locked while the supervisor is alive
+- `alive`: touched regularly by the worker; if no worker touches it for too long, the program is terminated
+- `stop`: created by the worker to request that the program be terminated
+- `mcp.json`: the settings for an agent's MCP tools, including the database password; deleted when the run ends
+- `bin`: a folder that is prepended to the PATH of a program that can take steps
+- `steps`: a folder with the request and reply files that `step_commands` describes
+- `end.json`: written last, after all of the program's processes have exited and its output is synced to disk
+- `check-*`: a nested run folder for each check of an agent's work
 """
 
 from __future__ import annotations
@@ -32,24 +33,24 @@ from typing import IO, Any
 
 POLL_SECONDS = 0.05
 POLITE_SECONDS = 1.0
-"""How long processes may take to end after SIGTERM."""
+"""The grace period between SIGTERM and SIGKILL."""
 LOG_BYTES = 1024 * 1024
-"""At least this much of the end of standard error is kept, and at most twice as much."""
+"""How many bytes of standard error to keep when the file is truncated. The file can grow to twice this size."""
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SUBREAPER = 36
-"""PR_SET_CHILD_SUBREAPER of Linux: orphans below this process become its children."""
+"""Linux's PR_SET_CHILD_SUBREAPER option, which makes this process adopt its orphaned descendants."""
 MARK = "RECOVERY_RUN"
-"""The variable by which a process shows to which run it belongs."""
+"""The environment variable that identifies the run to which a process belongs. Its value is the run's folder."""
 
 
 def main(folder: Path) -> None:
-    """Run the program to its end."""
+    """Run the program that the folder's `run.json` describes, and write the outcome to `end.json`."""
     lock = (folder / "lock").open("w")
     fcntl.flock(lock, fcntl.LOCK_EX)
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(SUBREAPER, 1, 0, 0, 0)
     signals: list[int] = []
-    for number in SIGNALS:  # Unlike SIG_IGN, a handler is not passed on to the program.
+    for number in SIGNALS:  # Unlike SIG_IGN, a signal handler is not inherited by the program.
         signal.signal(number, lambda received, _: signals.append(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
     run = json.loads((folder / "run.json").read_text())
@@ -67,7 +68,7 @@ def main(folder: Path) -> None:
     was_signalled = bool(signals) or any(code in (-number, 128 + number) for number in SIGNALS)
     text = json.dumps({"code": code, "why": why, "cannot_start": cannot_start, "was_signalled": was_signalled})
     disk = runpy.run_path(str(Path(__file__).parents[2] / "storage" / "disk.py"))  # The package is slow to import.
-    if program is not None and why is None:  # Only then does a later attempt take the run over.
+    if program is not None and why is None:  # A later attempt reuses a run only if it ended by itself.
         disk["sync"](folder / "output")
         if run.get("syncs_cwd"):
             with suppress(FileNotFoundError):
@@ -76,7 +77,10 @@ def main(folder: Path) -> None:
 
 
 def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any]) -> tuple[int, str | None]:
-    """Wait until no process of the program lives. Return its exit code, and the reason if it was made to end."""
+    """Wait for the program to exit, or stop it if necessary, then terminate its remaining processes.
+
+    Return the exit code and the reason for stopping the program. The reason is None if it exited by itself.
+    """
     log = threading.Thread(target=keep_end, args=[program.stderr, folder / "errors"], daemon=True)
     log.start()
     why = None
@@ -92,7 +96,7 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
 
 
 def keep_end(stream: IO[bytes], file: Path) -> None:
-    """Copy a stream to a file, and drop its beginning whenever the file has grown too long."""
+    """Copy a stream to a file, discarding the oldest output whenever the file grows too large."""
     while chunk := os.read(stream.fileno(), LOG_BYTES):
         with suppress(OSError), file.open("a+b") as log:  # Even with a full disk, the program must not block.
             if log.tell() + len(chunk) > 2 * LOG_BYTES:
@@ -103,7 +107,10 @@ def keep_end(stream: IO[bytes], file: Path) -> None:
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
-    """Lock the place where the program works, if any, and record this run there. Return why it must end before."""
+    """Acquire the lock on the program's working folder, if the run needs one, and record the run in the lock file.
+
+    Return None on success. If the run must stop before it gets the lock, return the reason.
+    """
     if run.get("place") is None:
         return None
     place = Path(run["place"]).open("ab", buffering=0)  # noqa: SIM115 - locked for as long as this process lives
@@ -121,17 +128,17 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start the program in a session of its own."""
+    """Start the program in a new process session, with its standard input and output connected to the run's files."""
     inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
     environment = {**inherited, **run["environment"], MARK: str(folder)}
     if (folder / "bin").exists() and os.pathsep not in str(folder):
         environment["PATH"] = os.pathsep.join([str(folder / "bin"), *os.get_exec_path(environment)])
-    with (folder / "input").open("rb") as given, (folder / "output").open("wb") as out:
+    with (folder / "input").open("rb") as stdin, (folder / "output").open("wb") as out:
         return subprocess.Popen(
             run["command"],
             cwd=run["cwd"],
             env=environment,
-            stdin=given,
+            stdin=stdin,
             stdout=out,
             stderr=subprocess.PIPE,
             start_new_session=True,
@@ -140,7 +147,7 @@ def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
 
 
 def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
-    """Say why the program must end, or return None."""
+    """Return the reason why the program must be stopped, or None if it may continue."""
     if (folder / "stop").exists():
         return "it was stopped"
     if seconds_without_worker(folder, run) > run["silence_seconds"]:
@@ -151,7 +158,10 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
-    """Return for how long no worker has been there. While this computer or this process sleeps, no time passes."""
+    """Return the number of seconds since a worker last touched the run's `alive` file.
+
+    Time during which the computer or this process was suspended does not count.
+    """
     seen_at = (folder / "alive").stat().st_mtime_ns
     now = time.monotonic()
     if seen_at != run.get("seen_at"):
@@ -163,31 +173,35 @@ def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
 
 
 def end_all(mark: str, group: int, *, with_children: bool) -> None:
-    """End every process that the program has left, at first politely.
+    """Terminate all processes of a run, with SIGTERM first and SIGKILL after a grace period.
 
-    These are the processes in its group, those with its mark, and, from its supervisor, all below that. A program
-    that waits in a step gets no warning: after a trapped SIGTERM, a script would run on without its answer.
+    This covers the process group `group`, every process whose `RECOVERY_RUN` variable equals `mark`, and, if
+    `with_children` is set, all descendants of the calling process.
+
+    A program that is waiting in a step gets SIGKILL immediately. A script that traps SIGTERM would otherwise continue
+    without the step's result.
     """
     until = time.monotonic() + POLITE_SECONDS
     number = signal.SIGTERM
-    while left := living(mark, group, with_children=with_children):
+    while remaining := living(mark, group, with_children=with_children):
         if time.monotonic() > until or any(Path(mark, "steps").glob("waiting-*")):
             number = signal.SIGKILL
-            left = [-group, *left] if group > 0 else left
-        for process_id in left:
+            remaining = [-group, *remaining] if group > 0 else remaining
+        for process_id in remaining:
             with suppress(OSError):
                 os.kill(process_id, number)
         with suppress(ChildProcessError):
-            # In a worker, this would take the exit codes of other tasks' processes.
+            # Only the supervisor reaps children. In a worker, this would steal other tasks' exit codes.
             while with_children and os.waitpid(-1, os.WNOHANG)[0]:
                 pass
         time.sleep(POLL_SECONDS)
 
 
 def living(mark: str, group: int, *, with_children: bool) -> list[int]:
-    """Return the processes of a run, each before its children, so that none sees a child die.
+    """Return the ids of a run's live processes, with parents before their children.
 
-    On macOS, this is only the group.
+    Signalling them in this order keeps a parent from reacting to its child's death. On macOS, which has no `/proc`,
+    only the process group is returned, as a negative id.
     """
     if not Path("/proc/self/stat").exists():
         try:
@@ -196,28 +210,28 @@ def living(mark: str, group: int, *, with_children: bool) -> list[int]:
             return []
         return [-group] if group > 0 else []
     parents = {}
-    found = set()
+    members = set()
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(OSError):
-                state, parent, its_group = (entry / "stat").read_bytes().rpartition(b")")[2].split()[:3]
+                state, parent, process_group = (entry / "stat").read_bytes().rpartition(b")")[2].split()[:3]
                 if state != b"Z":
                     parents[int(entry.name)] = int(parent)
-                    if int(its_group) == group or f"{MARK}={mark}".encode() in (entry / "environ").read_bytes().split(
-                        b"\0"
-                    ):
-                        found.add(int(entry.name))
+                    if int(process_group) == group or f"{MARK}={mark}".encode() in (
+                        entry / "environ"
+                    ).read_bytes().split(b"\0"):
+                        members.add(int(entry.name))
     own = os.getpid()
-    found |= {process_id for process_id in parents if with_children and own in ancestors(process_id, parents)}
-    return sorted(found - {own}, key=lambda process_id: len(ancestors(process_id, parents)))
+    members |= {process_id for process_id in parents if with_children and own in ancestors(process_id, parents)}
+    return sorted(members - {own}, key=lambda process_id: len(ancestors(process_id, parents)))
 
 
 def ancestors(process_id: int, parents: dict[int, int]) -> set[int]:
-    """Return the processes above one."""
-    above = set()
-    while (process_id := parents.get(process_id, 0)) and process_id not in above:
-        above.add(process_id)
-    return above
+    """Return the ids of a process's ancestors. `parents` maps each process id to its parent's id."""
+    ancestor_ids = set()
+    while (process_id := parents.get(process_id, 0)) and process_id not in ancestor_ids:
+        ancestor_ids.add(process_id)
+    return ancestor_ids
 
 
 if __name__ == "__main__":

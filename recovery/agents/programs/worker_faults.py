@@ -1,4 +1,7 @@
-"""What is wrong with a worker must cost no task an attempt: find it at the start, or else release the task."""
+"""Keep problems with the worker, such as a missing program, from using up a task's attempts.
+
+Where possible, such a problem is detected when the worker starts. If it occurs later, the task is released.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ INTERPRETER: Final = re.compile(r"#![ \t]*([^ \t\n\0]+)[ \t]*([^ \t\n\0]*)")
 
 @contextmanager
 def sparing_the_task(*, began: bool) -> Iterator[None]:
-    """Turn errors that are no fault of the task into its release. `began` says whether its program may have run."""
+    """Convert errors that are not the task's fault to exceptions that release the task instead of failing it.
+
+    Pass `began=True` if the task's program may already have run.
+    """
     try:
         yield
     except NO_ANSWER as error:
@@ -33,19 +39,19 @@ def sparing_the_task(*, began: bool) -> Iterator[None]:
             f"The worker cannot run programs: {error.strerror}{place}.", began=began
         ) from error
     except handlers.Failed as error:
-        if error.retryable and handlers.should_stop():  # A program may answer SIGTERM with any exit code.
+        if error.retryable and handlers.should_stop():  # A program may exit with any code after SIGTERM.
             handlers.raise_if_interrupted()
             raise handlers.Stopped from error
         raise
 
 
 def check_program(name: str, cwd: Path, search_path: str | None = None) -> None:
-    """Raise Misconfigured if a program could not be started in this folder. It is not run."""
+    """Raise Misconfigured if the program cannot be started from `cwd`. The check does not run the program."""
     if not cwd.is_dir():
         raise Misconfigured(f"The folder {cwd} does not exist. Create it, or name another one.")
-    file = _find(name, cwd, search_path)
+    file = _find_executable(name, cwd, search_path)
     if file is not None:
-        reason = _script_fault(file, cwd, search_path)
+        reason = _shebang_problem(file, cwd, search_path)
     elif not os.path.isfile(cwd / name):  # noqa: PTH113 - Path raises for a name that is too long
         reason = "is not installed, or not in PATH." if os.sep not in name else "does not exist, or is not a file."
     else:
@@ -54,13 +60,13 @@ def check_program(name: str, cwd: Path, search_path: str | None = None) -> None:
         raise Misconfigured(f"The program {name} {reason}")
 
 
-def _find(name: str, cwd: Path, search_path: str | None) -> str | None:
+def _find_executable(name: str, cwd: Path, search_path: str | None) -> str | None:
     folders = os.get_exec_path(None if search_path is None else {"PATH": search_path})
     files = [cwd / name] if os.sep in name else [cwd / folder / name for folder in folders]
     return next(filter(None, (shutil.which(str(file)) for file in files)), None)
 
 
-def _script_fault(file: str, cwd: Path, search_path: str | None) -> str | None:
+def _shebang_problem(file: str, cwd: Path, search_path: str | None) -> str | None:
     try:
         with Path(file).open("rb") as stream:
             head = os.fsdecode(stream.read(HEAD_BYTES))
@@ -72,7 +78,7 @@ def _script_fault(file: str, cwd: Path, search_path: str | None) -> str | None:
     interpreter, argument = match.groups()
     if Path(interpreter).name == "env" and argument and not argument.startswith("-") and "=" not in argument:
         interpreter = argument
-    if _find(interpreter, cwd, search_path) is not None:
+    if _find_executable(interpreter, cwd, search_path) is not None:
         return None
     if interpreter.endswith("\r"):
         return "has Windows line endings (CRLF). Convert them to LF."
