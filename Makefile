@@ -1,4 +1,5 @@
-# Every target needs Python 3.11 or later and make, and nothing else. PYTHON=... chooses the interpreter.
+# Every target needs Python 3.11 or later and make, and the first run needs a package index. PYTHON=... chooses the
+# interpreter. CONTRIBUTING.md says how long the tests take, and which of them need other programs, such as Docker.
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -6,8 +7,8 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
-# BASE stands for the project with what the demos need, STAMP for all extras and tools as well. Both say which checkout the
-# environment was made for: in a folder that was moved or copied it is made anew, since its scripts hold its path.
+# BASE marks an install of the project and what the demos need. STAMP marks one with all extras and tools as well. Both
+# record the checkout's path. The environment's scripts contain that path, so it is rebuilt after a move or a copy.
 BASE := $(VENV)/.base
 STAMP := $(VENV)/.ready
 ifneq ($(shell cat $(BASE) 2>/dev/null),$(CURDIR))
@@ -31,8 +32,8 @@ $(STAMP): $(BASE) requirements.lock
 	@$(BIN)/python -m pip install --quiet --require-hashes --no-deps -r requirements.lock
 	@printf %s '$(CURDIR)' >$@
 
-# An environment that still runs is kept and brought up to the lock. Debian without python3-venv has the venv module but
-# not the pip to put into it: then the system's own pip installs one from outside, else uv does.
+# A working environment is kept and updated to match the lock file. Debian without python3-venv has the venv module but
+# cannot install pip into it. In that case the system's pip does so, or else uv.
 $(BASE): pyproject.toml tools/requirements-base.lock
 	@for stamp in $@ $(STAMP); do [ ! -f $$stamp ] || [ "$$(cat $$stamp)" = '$(CURDIR)' ] || rm -rf $(VENV); done
 	@rm -f $@ $(STAMP)
@@ -70,30 +71,30 @@ PARTS := repeats versions tortures soaks faults benchmarks web
 # Make runs the parts one after the other even with -j: each needs the whole machine.
 .NOTPARALLEL:
 
-test: setup ## run every clause and the races on SQLite and PostgreSQL (5 minutes on two cores)
+test: setup ## run every clause and the races on SQLite and PostgreSQL
 	$(PYTEST) -n 4 -m "not slow and not release" --ignore tests/proof $(TESTS)
 
-test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs (11 minutes; see CONTRIBUTING.md)
+test-slow: setup ## run the slow tests: kills, upgrades, PgBouncer, the wheel, the docs
 	$(PYTEST) -n 4 -m "slow and not release" $(TESTS) $(OR_NONE)
 
 # The latest 2.0 goes into a folder of its own, which hides the locked release.
 OLDER := $(CURDIR)/$(VENV)/sqlalchemy-2.0
 CALLERS := drivers engines hosts joining repositories transaction_managers
 
-test-sqlalchemy-2.0: setup ## run the tests of callers' connections with SQLAlchemy 2.0 (1 minute)
+test-sqlalchemy-2.0: setup ## run the tests of callers' connections with SQLAlchemy 2.0
 	$(BIN)/python -m pip install --quiet --upgrade --no-deps --target '$(OLDER)' 'sqlalchemy==2.0.*'
 	PYTHONPATH='$(OLDER)' $(PYTEST) -n 2 $(CALLERS:%=tests/application/test_%.py) $(TESTS)
 
-release-check: $(PARTS:%=release-check-%) ## run all other tests (42 minutes; one part: release-check-PART; SEED=)
+release-check: $(PARTS:%=release-check-%) ## run all other tests (one part: release-check-PART; SEED=)
 
-# A part has few modules, so its tests are spread one by one. Tortures run alone.
+# A part has few modules, so pytest distributes single tests instead of whole modules. Tortures run alone.
 $(PARTS:%=release-check-%): release-check-%: setup
 	$(if $(SEED),RECOVERY_TEST_SEED=$(SEED) )$(BIN)/pytest $(if $(filter tortures,$*),,-n 3 --maxschedchunk 1) \
 	  -m 'release(part="$*")' $(TESTS) $(OR_NONE)
 
 proof: test-slow release-check ## run everything that `make test` leaves out
 
-# URL is a database of yours, IMAGE a PostgreSQL image for Docker. Without them: SQLite and a server of our own.
+# URL is a database of yours, IMAGE a PostgreSQL image for Docker. The default is SQLite and an embedded server.
 TORTURE = $(BIN)/recovery torture --minutes $(or $(MINUTES),1) $(if $(SEED),--seed $(SEED))
 
 torture: setup ## kill, freeze and cut off processes for MINUTES (1), then check the contract (URL=, IMAGE=, SEED=)
@@ -133,7 +134,7 @@ BENCH := contention end-to-end callers growth --sqlite --embedded --out bench-re
 bench: setup ## measure SQLite and PostgreSQL in about five minutes (BENCH=--help: measure something else)
 	$(BIN)/recovery bench $(BENCH)
 
-# ONLY chooses the rows of the scenario peers. Empty, it means all of them.
+# ONLY selects the rows of the peers scenario. If it is empty, all rows are measured.
 ONLY := one-slot,ten-slots,coroutines,waits,pgqueuer,bullmq,oban,huey
 COMPARED = --sqlite --embedded --rounds $(or $(ROUNDS),7) --out $(or $(OUT),bench-report)
 
@@ -158,8 +159,8 @@ baselines: setup ## measure all published figures again, also in Docker, in abou
 	$(BIN)/recovery bench cost storage --sqlite --embedded $(PUBLISHED)
 	$(BIN)/recovery bench steady --minutes 60 --rate 500 --snapshot --sqlite --embedded $(PUBLISHED)
 
-# Names, versions and hashes for every platform and Python, and no address: whoever installs it uses their own index.
-# The old lock is read first, so that only what must change does; UPGRADE=1 takes the newest of everything.
+# The lock files have names, versions and hashes for every platform and Python version. They have no index URL, so each
+# user installs from their own index. Locked versions are kept where possible; UPGRADE=1 takes the newest of everything.
 COMPILE = $(or $(wildcard $(BIN)/uv),uv) pip compile pyproject.toml --no-emit-package recovery --universal \
   --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url --no-emit-find-links --quiet
 

@@ -37,6 +37,7 @@ nav:
       - docs/integrations/agents.md
   - Operations:
       - docs/operations/deploy.md
+      - Team file: docs/operations/team-file.md
       - docs/operations/backup.md
       - docs/operations/troubleshooting.md
   - Reference:
@@ -45,6 +46,7 @@ nav:
       - HTTP: docs/reference/http.md
       - Tables: docs/reference/tables.md
       - Contract: docs/reference/contract.md
+      - docs/reference/benchmark-scenarios.md
       - docs/reference/earlier-releases.md
   - Internals:
       - docs/internals/architecture.md

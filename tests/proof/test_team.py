@@ -1,4 +1,4 @@
-"""The team of docs/integrations/agents.md goes from a webhook to a reply, through kills and a reboot."""
+"""The team of docs/operations/team-file.md goes from a webhook to a reply, through kills and a reboot."""
 
 import hmac
 import json
@@ -43,7 +43,7 @@ def server():
 class Team:
     def __init__(self, command, reply_port):
         self.command, self.port, self.file = command, free_port(), command.folder / "team.toml"
-        blocks = BLOCK.findall((ROOT / "docs/integrations/agents.md").read_text())
+        blocks = BLOCK.findall((ROOT / "docs/operations/team-file.md").read_text())
         (script,) = (text for _, text in blocks if "cat > team.toml" in text)
         script = script.replace("8053", str(reply_port)).replace('"echo"', AGENT).replace("0 2 * * *", "0 2 29 2 *")
         subprocess.run(["sh", "-ec", script], cwd=command.folder, check=True)
