@@ -207,7 +207,7 @@ class Session:
         message_id = f"{hashlib.sha256(content.encode()).hexdigest()[:24]}" if parent or key else None
         refused = None if self._role.run is None else self._role.run / f"{REFUSED}{message_id}"
         if refused is not None:
-            refused.touch()  # The marker is removed once the task is stored. See `has_refused`.
+            refused.touch()  # The marker is removed once the task is stored. See `has_unstored_sends`.
         until = time.monotonic() + TAKE_OVER_SECONDS
         while True:
             try:

@@ -28,7 +28,7 @@ TOO_MANY_SCHEDULES: Final = (
 logger = logging.getLogger("recovery")
 
 
-class Fired(NamedTuple):
+class FiringResult(NamedTuple):
     """The result of firing schedules: the acknowledgements of the sent tasks, and the time until the next check.
 
     `next_seconds` is the time until an interval schedule is next due, or until the next full minute on the database's
@@ -39,7 +39,7 @@ class Fired(NamedTuple):
     next_seconds: float
 
 
-def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
+def fire_schedules(transactions: Transactions, settings: Settings) -> FiringResult:
     """Send a task for each schedule that is due. If none is due, no write transaction is opened.
 
     If a schedule is locked, the others are still fired, and Busy is raised afterwards.
@@ -65,7 +65,7 @@ def fire_schedules(transactions: Transactions, settings: Settings) -> Fired:
                 waits.append(next_at - now)
                 if len(acks) > 1 and spent_seconds > times.next_after(next_at) - next_at:
                     warn_once(TOO_MANY_SCHEDULES)
-    return Fired([ack for ack in acks if ack], min(waits) - spent_seconds)
+    return FiringResult([ack for ack in acks if ack], min(waits) - spent_seconds)
 
 
 def _read_upcoming(schedules: ScheduleRepository) -> tuple[float, list[ScheduleTimeRow]]:

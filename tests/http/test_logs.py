@@ -160,7 +160,7 @@ def test_an_agents_events_become_lines_however_they_are_split(tmp_path, monkeypa
     with (tmp_path / "output").open("wb", buffering=0) as output:
         for byte in "".join(json.dumps(event, ensure_ascii=False) + "\n" for event in events).encode():
             output.write(bytes([byte]))
-            relay.pass_on()
+            relay.log_new_output()
     assert "".join(texts) == "Voilà\n[Bash] make\n[command_execution] ls\nDone.\nBye\n[read] a.py\n"
 
 

@@ -37,14 +37,14 @@ from recovery.agents.coding.steps import AgentSteps
 from recovery.agents.programs.runs import (
     Runs,
     checkpoint_of,
-    has_refused,
+    has_unstored_sends,
     is_locked,
     read_end,
     read_stream,
     run_prefix,
     tail,
 )
-from recovery.agents.programs.worker_faults import check_program, sparing_the_task
+from recovery.agents.programs.worker_faults import check_program, release_on_worker_fault
 from recovery.agents.reports import last_error
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
@@ -141,12 +141,12 @@ class AgentHandler:
         if setup is not None and not has_tools(self._name):
             raise Misconfigured(f"{self._name} loads tools only from your own configuration. Run this once: {setup}")
 
-    @sparing_the_task(began=True)
+    @release_on_worker_fault(began=True)
     def __call__(self, payload: Any, claim: Claim) -> dict[str, Any]:
         """Run the agent on the task, and return its answer as the task's result."""
         if self._repository is None:
             return self._result_in_folder(payload, claim)
-        with sparing_the_task(began=False):
+        with release_on_worker_fault(began=False):
             worktree, claim = self._open_worktree(self._repository, claim)
             keeps_branch = bool(earlier_ids(checkpoint_of(claim))) and "branch" in self._result_of_parent(claim)
         try:
@@ -161,7 +161,7 @@ class AgentHandler:
     def _result_in_folder(self, payload: Any, claim: Claim) -> dict[str, Any]:
         earlier = self._earlier_run(claim)
         with ExitStack() as stack:
-            with sparing_the_task(began=False):
+            with release_on_worker_fault(began=False):
                 stack.enter_context(reserved(self._folder, earlier))
             report, run = self._get_answer(payload, claim, self._folder, earlier)
             if self._check is not None:
@@ -239,7 +239,7 @@ class AgentHandler:
 
         Return the report and the folder of the run that produced the answer.
         """
-        with sparing_the_task(began=False):
+        with release_on_worker_fault(began=False):
             conversation = Conversation(self._queue, claim, self._name)
             session = conversation.recorded_session()
         spending = Spending(self._queue, claim, conversation, self._profile, self._name)
@@ -309,7 +309,7 @@ class AgentHandler:
             logger.warning(warning, self._name, claim.task_id[:12])
         if report.has_reached_budget:
             raise spending.stop_at_budget(run, report)
-        if steps.is_noted() and not has_refused(run):
+        if steps.is_noted() and not has_unstored_sends(run):
             steps.take()
         return report
 
@@ -328,7 +328,7 @@ class AgentHandler:
             tools = self._tools(run) if self._has_tools else []
             return self._profile.command(session, [*tools, *arguments], resumes=resumes)
 
-        with sparing_the_task(began=False):
+        with release_on_worker_fault(began=False):
             arguments = spending.limited(self._arguments)
             prompt = conversation.prompt(payload, self._instructions, resumes=resumes)
             lock = lock_of(place)
@@ -385,7 +385,11 @@ class AgentHandler:
         if self._has_tools and report.lacks_our_tools:
             return no_tools(self._name, report)
         if report.answer is not None:
-            return Failed("The agent has ended, but a task that it sent was not stored.") if has_refused(run) else None
+            return (
+                Failed("The agent has ended, but a task that it sent was not stored.")
+                if has_unstored_sends(run)
+                else None
+            )
         if not (run / "end.json").exists():
             return Failed("the program was killed")
         end = read_end(run)

@@ -51,7 +51,7 @@ class Changes(NamedTuple):
         """Return the `commit`, `changes` and `changed_files` fields for the task's result."""
         count = len(self.files)
         summary = f"{count} file{'' if count == 1 else 's'} changed" if count else NO_CHANGES
-        return {"commit": self.commit, "changes": summary, "changed_files": listed(self.files)}
+        return {"commit": self.commit, "changes": summary, "changed_files": first_paths(self.files)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +253,7 @@ class Worktree:
     def _unsaved_paths(self) -> list[str]:
         """Return up to `LISTED_FILES_MAX` paths whose contents would be lost if the worktree were deleted."""
         paths = {*unsaved_work(self.folder), *unpushed_submodules(self.folder)}
-        return listed(sorted(str(path.relative_to(self.folder)) for path in paths))
+        return first_paths(sorted(str(path.relative_to(self.folder)) for path in paths))
 
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
         """Remove the worktree unless it has unsaved work, and return the related fields for the task's result.
@@ -323,7 +323,7 @@ def _remove_worktree(repository: Path, folder: Path) -> None:
         logger.warning("Warning: A worktree could not be deleted. Its remaining files are in %s", folder)
 
 
-def listed(paths: Sequence[str]) -> list[str]:
+def first_paths(paths: Sequence[str]) -> list[str]:
     """Return the first `LISTED_FILES_MAX` paths, with invalid UTF-8 replaced so that they can be stored as JSON."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 

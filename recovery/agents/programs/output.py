@@ -30,7 +30,7 @@ class Relay:
         self._partial_line = ""
         self._is_mid_line = False
 
-    def pass_on(self) -> None:
+    def log_new_output(self) -> None:
         """Log the output that the program has written since the last call."""
         output = self._output.read()
         if output and self._has_events:

@@ -14,7 +14,7 @@ from recovery.queue import Queue
 Program = Callable[[Any, Claim], Any]
 
 
-def handing_on(queue: Queue, program: Program, then: Sequence[str]) -> Program:
+def forward_results(queue: Queue, program: Program, then: Sequence[str]) -> Program:
     """Wrap a handler so that each result is also sent as a new task to every queue in `then`.
 
     The new tasks are sent in the same transaction that stores the result.

@@ -171,7 +171,7 @@ def write_json(file: Path, value: object) -> None:
     part.rename(file)
 
 
-def tell_and_wait(file: Path, value: object, *answers: Path) -> Path:
+def write_and_wait(file: Path, value: object, *answers: Path) -> Path:
     """Write `value` to `file` for the worker, then wait until one of the `answers` files exists and return its path.
 
     If no `answers` are given, block until the process is killed.
@@ -204,10 +204,10 @@ def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            tell_and_wait(steps / "error", OVERLAP)
+            write_and_wait(steps / "error", OVERLAP)
         file = (steps / str(len(list(steps.glob("*.request"))))).with_suffix
-        if tell_and_wait(file(".request"), request, file(".reply"), file(".run")) == file(".run"):
-            tell_and_wait(file(".outcome"), run_command(request["command"], file(".output")), file(".reply"))
+        if write_and_wait(file(".request"), request, file(".reply"), file(".run")) == file(".run"):
+            write_and_wait(file(".outcome"), run_command(request["command"], file(".output")), file(".reply"))
         reply: dict[str, Any] = json.loads(file(".reply").read_text())
     return reply
 
@@ -230,7 +230,7 @@ def main(verb: str, arguments: list[str]) -> int:
         try:
             reply = take_step(steps, read_request(verb, arguments))
         except (ValueError, OSError) as error:
-            tell_and_wait(steps / "error", f"recovery {verb}: {error}. See: recovery {verb} --help")
+            write_and_wait(steps / "error", f"recovery {verb}: {error}. See: recovery {verb} --help")
     except OSError:  # The error cannot be reported, as on a full disk, but the script must still stop.
         os.killpg(0, signal.SIGKILL)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)

@@ -81,7 +81,7 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
 
     Return the exit code and the reason for stopping the program. The reason is None if it exited by itself.
     """
-    log = threading.Thread(target=keep_end, args=[program.stderr, folder / "errors"], daemon=True)
+    log = threading.Thread(target=copy_tail, args=[program.stderr, folder / "errors"], daemon=True)
     log.start()
     why = None
     while program.poll() is None and (why := reason_to_end(folder, run)) is None:
@@ -95,7 +95,7 @@ def supervise(program: subprocess.Popen[bytes], folder: Path, run: dict[str, Any
     return program.wait(), why
 
 
-def keep_end(stream: IO[bytes], file: Path) -> None:
+def copy_tail(stream: IO[bytes], file: Path) -> None:
     """Copy a stream to a file, discarding the oldest output whenever the file grows too large."""
     while chunk := os.read(stream.fileno(), LOG_BYTES):
         with suppress(OSError), file.open("a+b") as log:  # Even with a full disk, the program must not block.

@@ -22,7 +22,7 @@ INTERPRETER: Final = re.compile(r"#![ \t]*([^ \t\n\0]+)[ \t]*([^ \t\n\0]*)")
 
 
 @contextmanager
-def sparing_the_task(*, began: bool) -> Iterator[None]:
+def release_on_worker_fault(*, began: bool) -> Iterator[None]:
     """Convert errors that are not the task's fault to exceptions that release the task instead of failing it.
 
     Pass `began=True` if the task's program may already have run.
