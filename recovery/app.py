@@ -97,7 +97,7 @@ class Route:
 
 @dataclass(eq=False)
 class FunctionRoutes:
-    """The routes of one queue's task functions, indexed by name and alias, and the options that they share."""
+    """The task functions that are registered for one queue, by name and alias, and their shared options."""
 
     queues: tuple[str, ...]
     slots: int | None = None
@@ -108,7 +108,10 @@ class FunctionRoutes:
 
 
 class TaskOptions(TypedDict, total=False):
-    """The keyword options of `App.task`, except `claim`, `steps` and `session`, which change the signature."""
+    """The types of the keyword options of `App.task`.
+
+    `claim`, `steps` and `session` are left out, because they change the signature of the decorated function.
+    """
 
     queue: str
     name: str
@@ -159,14 +162,12 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
 
 
 def _with_defaults(choose: Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]) -> Callable[[F], F]:
-    """Return a decorator that fills in the omitted options of an App method from `App(defaults=...)`.
-
-    `choose(defaults, own_options)` returns the defaults that apply. Options that the caller passed take precedence.
-    """
+    """Return a decorator that fills in the omitted options of an App method from `App(defaults=...)`."""
 
     def decorate(method: F) -> F:
         @wraps(method)
         def call(app: App, /, *args: Any, **options: Any) -> Any:
+            # `choose` selects the App's defaults that apply. The caller's own options take precedence.
             return method(app, *args, **choose(app.defaults, options) | options)
 
         return cast("F", call)
@@ -179,10 +180,8 @@ def _handler_defaults(defaults: Mapping[str, Any], _own: Mapping[str, Any]) -> d
 
 
 def _task_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the App's defaults that apply to a task function, given the options passed to its decorator.
-
-    Queue options are omitted, and so are defaults that would conflict, such as `zone` for a function without `cron`.
-    """
+    """Select the options in `App(defaults=...)` that apply to one task function."""
+    # Omit queue options, and defaults that would conflict, such as `zone` for a function without `cron`.
     left_out = [*_QUEUE_OPTIONS]
     if own.get("cron") is None:
         left_out += ["zone"] if own.get("every") is not None else ["zone", "missed", "overlap"]

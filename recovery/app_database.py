@@ -1,4 +1,4 @@
-"""Choose the queue and the transaction through which an App sends its messages (clause 4.31)."""
+"""Choose which queue and which transaction an App uses to send a message (clause 4.31)."""
 
 from __future__ import annotations
 
@@ -86,10 +86,7 @@ class AppDatabase:
     def __init__(
         self, url: str | sa.URL | None, settings: dict[str, Any], session: Callable[[], SessionFactory | None]
     ) -> None:
-        """Validate the settings, without connecting. Raises Misconfigured.
-
-        `session` is a callback that returns the App's current session factory, which may be assigned later.
-        """
+        """Validate the App's settings without connecting to the database. Raises Misconfigured."""
         for name in settings.keys() - Settings.__dataclass_fields__.keys():
             raise Misconfigured(f"App has no option {name}. It takes session, url, and the settings of Queue.open.")
         Settings(**settings)
@@ -99,6 +96,7 @@ class AppDatabase:
         """The session factories whose engines were already found not to match the App's URL."""
         self.url = None if url is None else read_url(url_or_default(url))
         self.settings = settings
+        # This is a callback because the App's session factory may be assigned later.
         self._session = session
         self._by_url: dict[object, Queue] = {}
         self._by_engine: weakref.WeakKeyDictionary[sa.Dialect, Queue] = weakref.WeakKeyDictionary()
@@ -109,7 +107,7 @@ class AppDatabase:
         reset_after_fork(self)
 
     def reset(self) -> None:
-        """Create a new lock and thread pool. Also called after a fork, because a child cannot use its parent's."""
+        """Create a new lock and thread pool, at startup and in a forked child process."""
         self._opening = threading.Lock()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
 
@@ -121,7 +119,7 @@ class AppDatabase:
         return type(None), ()
 
     def queue(self) -> Queue:
-        """Return the queue for `App.get_queue`: a copy whose sends can join the running function's session."""
+        """Return the queue for `App.get_queue`. Its sends can join the transaction of the running task function."""
         queue = self._current_queue()
         shared: Any = _copy_as(_shared_class(type(queue)), queue)
         shared.app_database = self
@@ -132,10 +130,10 @@ class AppDatabase:
         return current_values(self.carry) if self.carry else None
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
-        """Send a message and return its `Ack`, or a coroutine for the `Ack` if `bind` is async.
+        """Send a message and return its `Ack`. With an async session or connection, return a coroutine instead.
 
-        The message joins the transaction of `bind`, if given. Otherwise it joins the session of the running task
-        function. If there is no such session, or with `own_transaction`, it is committed in a new transaction.
+        The message joins the transaction that the caller passes, or else that of the running task function. If there is
+        neither, or with `own_transaction=True`, it is committed in a new transaction.
         """
         queue = self._sending_queue()
         if bind is not None:
@@ -146,7 +144,7 @@ class AppDatabase:
         return self.send_through(queue, lambda methods: methods.send(message), must_join=served is self)
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack:
-        """Send a message like `send` without a `bind`, but without blocking the event loop."""
+        """Send a message without blocking the event loop. It joins the running task function's session if possible."""
         queue = self._sending_queue()
         session = None if own_transaction else self._session_to_join(queue)
         send = partial(queue.send, message)
@@ -162,18 +160,12 @@ class AppDatabase:
         return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
-        """Run the callback `call`, which sends messages, in the running task function's session if possible.
-
-        If there is no session that it can join, the callback runs directly on `queue`.
-        """
+        """Run a send callback, using the running task function's session if possible."""
         session = self._session_to_join(queue)
         return call(queue) if session is None else session.send(queue, call, must_join=must_join)
 
     def borrowed_queue(self) -> Queue | None:
-        """Return a copy of the current worker's or test's queue, with the App's settings applied.
-
-        Return None if the App should use its own queue instead.
-        """
+        """Return a copy of the queue of the current worker or test, or None if the App should use its own queue."""
         notice_fork()
         other = self._worker_queue() or (_test_queues[-1] if _test_queues else self.served)
         if other is None:
@@ -199,10 +191,7 @@ class AppDatabase:
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """Return the worker's queue if a handler is running, and otherwise None.
-
-        Also return None if this App is configured with a different database or different tables than the worker's App.
-        """
+        """Return the worker's queue inside a handler, unless this App uses other tables. Otherwise return None."""
         queue, served = worker_queue.get() or (None, self)
         if served is self:
             return queue
@@ -214,7 +203,7 @@ class AppDatabase:
         return None if has_own_database or has_own_tables else queue
 
     def _session_to_join(self, queue: Queue) -> TaskSession | None:
-        """Return the running task function's session if a send through `queue` should join it, and otherwise None."""
+        """Return the running task function's session if a message for the given queue can join it, or else None."""
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
         if open_sessions and handlers.current.get() is None and _may_be_in_pool():
@@ -224,7 +213,7 @@ class AppDatabase:
         return None
 
     def _can_join(self, queue: Queue, session: TaskSession) -> bool:
-        """Return whether the tables of `queue` are accessible through the session's connection."""
+        """Return whether a task function's session can reach the tables of the given queue."""
         if queue.runtime.is_service:
             return False
         transactions = database_runtime(queue).transactions
@@ -245,23 +234,21 @@ class AppDatabase:
         return True
 
     def _own_queue(self) -> Queue:
-        """Return the App's own queue, opening it on first use.
-
-        Without a URL, each engine of the session factory gets its own queue, which is closed when the engine is garbage
-        collected. This is needed because Flask-SQLAlchemy has one engine per Flask application.
-        """
+        """Return the App's own queue, opening it on first use."""
         if self.url is not None or (factory := self._session()) is None:
             url = self.url or url_or_default(None)
             # The session factory may be bound later. A new queue is then opened with that engine's connection settings.
             url_engine = self._url_engine = self._url_engine or self._engine_matching(url)
             return self._open_once(self._by_url, (url, url_engine), self, lambda: url, url_engine)
+        # Each engine gets its own queue, because Flask-SQLAlchemy has one engine per Flask application. The queue is
+        # closed when the engine is garbage collected.
         engine = engine_of(factory)
         return self._open_once(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_matching(self, url: str | sa.URL) -> sa.Engine | None:
-        """Return the engine that matches `url` among the session factories of the App and its task functions.
+        """Find an engine for the given URL among the App's session factories. Return None if there is none.
 
-        Return None if no engine matches. Raises Misconfigured if `url` lacks the TLS settings that an engine requires.
+        Raises Misconfigured if the URL lacks the TLS settings that an engine requires.
         """
         others = {}
         for factory in (self._session(), *self.function_factories):
@@ -315,11 +302,9 @@ class _SharedQueue:
         return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
 
     def _join_if_sent(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Call a queue method, in the task function's session if a message was already sent in that session.
-
-        Another connection would not see the uncommitted task, and might block on the session's locks.
-        """
+        """Call a queue method, using the task function's session if that session has uncommitted messages."""
         session = task_session.get()
+        # Another connection would not see the uncommitted task, and might block on the session's locks.
         if session is not None and session.has_sent and session.is_open() and not session.is_async:
             return self._send(method, *args, **kwargs)
         return getattr(self._target(), method)(*args, **kwargs)
@@ -343,18 +328,14 @@ class _SharedQueue:
 
 @cache
 def _shared_class(base: type) -> type:
-    """Return a subclass of `base` with the `_SharedQueue` mixin.
-
-    `base` is `Queue`, a user's subclass of it, or the client class for a remote service.
-    """
+    """Return a subclass of the given queue class that includes the `_SharedQueue` mixin."""
+    # `base` is `Queue`, a user's subclass of it, or the client class for a remote service.
     return type(base.__name__, (_SharedQueue, base), {})
 
 
 def _plain_copy(queue: object) -> Queue:
-    """Return a shallow copy of a queue, without the `_SharedQueue` mixin.
-
-    The queue of a worker or a test has that mixin if it came from `App.get_queue`.
-    """
+    """Return a shallow copy of a queue, without the `_SharedQueue` mixin."""
+    # The queue of a worker or a test has the mixin if it came from `App.get_queue`.
     return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
 
 
@@ -396,9 +377,7 @@ def _may_be_in_pool() -> bool:
 
 
 def _needs_calling_thread(queue: Queue) -> bool:
-    """Return whether a send must run in the calling thread instead of a thread pool.
-
-    This is the case when a test has used `redirect` with a synchronous connection, which may reject other threads.
-    """
+    """Return whether a send must run in the calling thread instead of a thread pool."""
+    # A test may have used `redirect` with a synchronous connection, which may reject other threads.
     stand_in = None if queue.runtime.is_service else database_runtime(queue).transactions.stand_in
     return stand_in is not None and not stand_in.engine.dialect.is_async

@@ -122,10 +122,10 @@ class WrongState(RecoveryError):
 
 
 class CallFailed(RecoveryError):
-    """A call, a question or a wait for an event ended without a result.
+    """A workflow waited for a child task, a question or an event, and got no result.
 
     If the handler does not catch this error, its task fails without further attempts. `task_id`, `state` and `reason`
-    describe the call, and `step` is its step number.
+    describe the awaited task, and `step` is the number of the step that waited.
     """
 
     default_text = "A call, a question or a wait for an event ended without a result."
@@ -235,9 +235,9 @@ class Overloaded(RecoveryError):
 
 
 def reveals_commit_outcome(error: RecoveryError) -> bool:
-    """Return whether an error reveals what is stored, when a call is repeated after a lost COMMIT.
+    """Return whether an error proves what is stored, when an operation is repeated after its COMMIT was lost.
 
-    Only `Fenced` and `PayloadCollision` do. After any other error, it is still unknown whether the COMMIT succeeded.
+    After any other error, it remains unknown whether that COMMIT succeeded.
     """
     return isinstance(error, Fenced | PayloadCollision)
 
@@ -245,7 +245,7 @@ def reveals_commit_outcome(error: RecoveryError) -> bool:
 def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
     """Return an exception and all the exceptions linked to it, in breadth-first order.
 
-    This follows the members of exception groups, and the attributes named in `links`, such as `"__cause__"`.
+    This includes the members of exception groups. The caller names the attributes to follow, such as `"__cause__"`.
     """
     errors = [] if error is None else [error]
     seen = set(map(id, errors))
@@ -259,5 +259,5 @@ def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
 
 
 def failed_steps(errors: list[BaseException]) -> list[int]:
-    """Return the step numbers of the `CallFailed` exceptions in `errors`."""
+    """Return the step number of each `CallFailed` in a list of exceptions."""
     return [error.step for error in errors if isinstance(error, CallFailed) and error.step is not None]

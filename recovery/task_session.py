@@ -1,6 +1,6 @@
-"""Let sends join the transaction of a running task function that has `session=True` (clause 4.33).
+"""Let a task function with `session=True` send messages inside its own transaction (clause 4.33).
 
-A send that cannot safely join that transaction raises an error or logs a warning.
+If a message cannot safely join that transaction, this module raises an error or logs a warning.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ HOLDS_LOCK: Final = (
 
 
 class AttemptSessions(Protocol):
-    """The interface through which a `TaskSession` gets the SQLAlchemy sessions of an attempt from the worker."""
+    """The interface that gives a `TaskSession` access to the SQLAlchemy sessions of the running attempt."""
 
     engine: Engine
 
@@ -101,7 +101,7 @@ class TaskSession:
     """
 
     def __init__(self, name: str | None, queue: Queue, guard: AttemptSessions, *, is_async: bool) -> None:
-        """Set up the locks for an attempt of the task function `name`. `queue` is the worker's queue."""
+        """Set up the locks and the initial state for one attempt of a task function."""
         self.name = name
         self.is_async = is_async
         self.tables = queue.settings.tables
@@ -120,11 +120,9 @@ class TaskSession:
 
     @contextmanager
     def joined_by_sends(self) -> Iterator[None]:
-        """Let sends join this session while the block runs.
+        """Make messages that are sent inside the `with` block join this session's transaction.
 
-        If the block ends without a commit, the attempt counts as failed. Hooks that run after the block send in their
-        own transactions. Threads and asyncio tasks that were started in the block still see this session afterwards,
-        because they have a copy of the context.
+        If the block ends without a commit, the attempt counts as failed.
         """
         session_token = task_session.set(self)
         check_token = before_own_send.set(self._check_own_send)
@@ -137,6 +135,8 @@ class TaskSession:
                 self._warn_if_partly_committed()
             open_sessions.discard(self)
             before_own_send.reset(check_token)
+            # Hooks that run after the block send in their own transactions. Threads and asyncio tasks that were started
+            # in the block still see this session, because they have a copy of the context.
             task_session.reset(session_token)
 
     @asynccontextmanager
@@ -156,10 +156,8 @@ class TaskSession:
                 self._lock_owner = None
 
     def commit(self, session: Session) -> None:
-        """Commit the session, and mark the attempt as failed if the commit raises.
-
-        Messages that event listeners send before the COMMIT join the session. Later ones get their own transactions.
-        """
+        """Commit the session, and mark the attempt as failed if the commit raises."""
+        # Messages that event listeners send before the COMMIT join the session. Later ones get their own transactions.
         self._committing = session.get_transaction()
         try:
             session.commit()
@@ -176,11 +174,9 @@ class TaskSession:
         return not self._has_failed and (self._committing is None or self._committing.is_active)
 
     def send(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool) -> R:
-        """Run the send callback in this session, or in a new transaction if the session was already committed.
+        """Send messages through a callback, in this session or, if it was already committed, in a new transaction.
 
-        In an async function, only an awaited send can join the session. Any other send raises Misconfigured if
-        `must_join` is set. Otherwise it logs a warning and uses a new transaction. Misconfigured is also raised if the
-        session is unusable, for example after a rollback.
+        Raises Misconfigured if the session is unusable, for example after a rollback.
         """
         if _in_after_commit():
             return self._send_separately(queue, call)
@@ -191,18 +187,17 @@ class TaskSession:
                 if not self.is_async or is_in_greenlet():
                     self.has_sent = True
                     return call(queue.on(self._bind()))
+                # In an async function, only an awaited send can join the session.
                 if must_join:
                     self._refuse(MUST_AWAIT)
                 warn_once(NOT_AWAITED.format(name=self.name))
         return self._send_separately(queue, call)
 
     def _send_separately(self, queue: Queue, call: Callable[[Methods], R]) -> R:
-        """Run the send callback in a new transaction, outside the task function's session.
-
-        In an async session's event listener, the send runs in a thread. Blocking the event loop could deadlock, because
-        another slot may need the loop to release SQLite's write lock.
-        """
+        """Send messages through a callback in a new transaction, outside the task function's session."""
         stand_in = self.transactions.stand_in
+        # In an async session's event listener, send from a thread. Blocking the event loop could deadlock, because
+        # another slot may need the loop to release SQLite's write lock.
         if self.is_async and is_in_greenlet() and (stand_in is None or stand_in.engine.dialect.is_async):
             from sqlalchemy.util import await_only
 
@@ -210,19 +205,14 @@ class TaskSession:
         return call(queue)
 
     def notice_commit(self, transaction: SessionTransaction) -> None:
-        """Record that a SQLAlchemy session committed during this attempt.
-
-        Its rows stay stored even if the attempt fails. Messages sent by its `after_commit` listeners must stay too, so
-        they get their own transactions.
-        """
+        """Record that a SQLAlchemy session committed during this attempt."""
         self._saw_other_commit |= self.is_open()
+        # The committed rows stay stored even if the attempt fails. Messages that `after_commit` listeners send must
+        # stay too, so they get their own transactions.
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Handle the rollback of a session's outermost transaction.
-
-        Log a warning if the rollback discarded sent messages while another session's commit remains stored.
-        """
+        """Handle a session's rollback: warn if sent messages were discarded while other changes stay committed."""
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
 
@@ -231,9 +221,9 @@ class TaskSession:
             warn_once(PARTLY_COMMITTED.format(name=self.name))
 
     def on(self, queue: Queue, bind: Any) -> Any:
-        """Return `queue.on(bind)`, with extra checks if `bind` is the task function's own session.
+        """Return the queue methods that run in the caller's session or connection, as `Queue.on` does.
 
-        In that case, raise Misconfigured if the session is unusable, and make async calls run one at a time.
+        Raises Misconfigured if the caller passes the task function's own session and it is unusable.
         """
         session = session_of(bind)
         if getattr(session, "sync_session", session) not in self._guard.sessions():
@@ -265,7 +255,7 @@ class TaskSession:
             yield
 
     def _bind(self) -> Bind:
-        """Return the session or connection to send on. Raises Misconfigured if the transaction is rolling back."""
+        """Return the session or connection to use for a send. Raises Misconfigured during a rollback."""
         session = self._guard.session_for_send()
         transaction = session.get_transaction()
         savepoint = session.get_nested_transaction()
@@ -287,11 +277,9 @@ class TaskSession:
                 self._refuse(FOREIGN_SAVEPOINT)
 
     def _refuse(self, reason: str) -> NoReturn:
-        """Raise Misconfigured with `reason`, and also log it as a warning.
-
-        The warning is needed because an exception in a thread pool or a background task may go unnoticed.
-        """
+        """Log the given reason as a warning, and raise it as Misconfigured."""
         sentence = reason.format(name=self.name)
+        # Warn too, because an exception in a thread pool or a background task may go unnoticed.
         warn_once(sentence)
         raise Misconfigured(sentence)
 
@@ -302,7 +290,7 @@ class TaskSession:
 
 
 class _LockedAsyncMethods(AsyncMethods):
-    """Wraps the queue methods on a task function's async session, so that concurrent calls run one at a time."""
+    """A wrapper that runs queue methods one at a time on a task function's async session."""
 
     def __init__(self, methods: Any, turn: Callable[[], AbstractAsyncContextManager[None]]) -> None:
         self._methods: AsyncMethods = methods
@@ -321,10 +309,8 @@ open_sessions: Final[set[TaskSession]] = set()
 
 
 def _in_after_commit() -> list[SessionTransaction]:
-    """Return the transactions whose `after_commit` listeners are currently running.
-
-    They can be recognized because a session keeps its committed transaction until those listeners return.
-    """
+    """Return the transactions whose `after_commit` listeners are currently running."""
+    # A session keeps its committed transaction until those listeners return.
     return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 
 

@@ -19,9 +19,9 @@ _RESERVED: Final = _USUAL_ATTRIBUTES | {*TASK_FIELDS, "time", "level", "logger",
 
 
 def task_fields(claim: Claim | None) -> dict[str, Any]:
-    """Return the log fields that identify a claim's attempt, plus the values carried by its message.
+    """Return the log fields for a claimed task, including the context variables that were sent with its message.
 
-    If `claim` is None, each of `TASK_FIELDS` is None.
+    Without a claim, the standard fields are all None.
     """
     return carried_fields(None if claim is None else claim.carried) | {
         name: getattr(claim, name, None) for name in TASK_FIELDS
@@ -29,7 +29,7 @@ def task_fields(claim: Claim | None) -> dict[str, Any]:
 
 
 def carried_fields(values: dict[str, str] | None) -> dict[str, Any]:
-    """Convert the context values that a message carries into log record fields.
+    """Convert the context variables that were sent with a message to log record fields.
 
     A name that clashes with a built-in field gets the prefix `carried_`.
     """
@@ -40,7 +40,7 @@ class TaskLogFilter(logging.Filter):
     """Adds `task_id`, `function`, `queue` and `attempt` to each log record, for use in a format such as `%(task_id)s`.
 
     Add it to a `logging.Handler`. Outside a task, all four are None. Values already on a record are not overwritten.
-    Inside a task, it also adds the values that its message has carried.
+    Inside a task, it also adds the context variables that were sent with the message.
     """
 
     def __init__(self) -> None:
@@ -92,10 +92,8 @@ def is_logging_json() -> bool:
 
 @cache
 def keep_warnings_visible() -> None:
-    """Add a fallback log handler that prints the worker's warnings if no other handler would output them.
-
-    Python has a similar fallback (`logging.lastResort`), but a NullHandler is enough to disable it.
-    """
+    """Add a fallback log handler that prints the worker's warnings if no other handler would output them."""
+    # Python has a similar fallback (`logging.lastResort`), but a NullHandler is enough to disable it.
     fallback = logging.StreamHandler()
     fallback.setLevel(logging.WARNING)
 

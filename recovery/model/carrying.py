@@ -46,7 +46,7 @@ def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
 
 
 def decoded_values(text: str | None) -> dict[str, str] | None:
-    """Parse the JSON text in which a message's context variable values are stored."""
+    """Parse the stored JSON that holds the values of a message's context variables."""
     return None if text is None else dict(json.loads(text))
 
 

@@ -38,7 +38,8 @@ DAY_SECONDS: Final = 86_400
 class Field(NamedTuple):
     """Describes one of the five fields of a cron expression, such as the minute or the month.
 
-    `period` is the time after which its `values` repeat. `names` are aliases for the values, in order, such as `jan`.
+    `values` is the allowed range, and `names` has their aliases, such as `jan`. `period` is the time after which the
+    values repeat.
     """
 
     title: str
@@ -81,10 +82,11 @@ DAYS_IN_EVERY_MONTH: Final = 28
 
 
 class Elapsed(NamedTuple):
-    """A summary of the firing times of a schedule that have already passed.
+    """A summary of a schedule's past firing times.
 
-    `latest` is the most recent time, and `previous` is the time before it, or the same time if there is only one.
-    `earlier` counts the times before `latest`. For a cron expression, that count stops at COUNTED_MAX.
+    - `latest`: the most recent firing time.
+    - `previous`: the firing time before `latest`, or `latest` itself if there is only one.
+    - `earlier`: the number of firing times before `latest`. For a cron expression, it is at most COUNTED_MAX.
     """
 
     latest: float
@@ -125,12 +127,10 @@ class Cron:
             raise InvalidEnvelope(f"cron has a {str(error).lower()}. {rule}{FORMAT}", field="cron") from None
 
     def describe(self) -> str:
-        """Describe the expression in English.
-
-        A step that gives uneven intervals, such as `*/45` for minutes, is described by listing its values.
-        """
+        """Describe the cron expression in English."""
         from cronsim import CronSim
 
+        # A step that gives uneven intervals, such as `*/45` for minutes, is described by listing its values.
         parts = [",".join(map(str, _uneven_values(field, part))) or part for field, part in self._by_field()]
         # Keep both day fields as written. cronsim describes a day step as "every Nth day of month", and a leading star
         # changes how the two fields combine.
@@ -168,7 +168,7 @@ class Cron:
         raise InvalidEnvelope("cron matches no day in the next 50 years. Check its days and months.", field="cron")
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Summarize the firing times from `first` until `now`. `first` must itself be a firing time."""
+        """Summarize the firing times that have passed, starting at a given firing time."""
         times = self._between(first, now)
         earlier = len(times) - 1
         if earlier == COUNTED_MAX:
@@ -211,7 +211,7 @@ def _unwrap_range(field: Field, term: str) -> str:
 
 
 def _uneven_values(field: Field, part: str) -> list[int]:
-    """Return the values that a step expression matches, if the step is misleading. Otherwise return an empty list.
+    """Return the values that a cron term matches if they are unevenly spaced, or else an empty list.
 
     For example, `*/45` for minutes matches 0 and 45, so it does not fire every 45 minutes.
     """

@@ -23,9 +23,9 @@ AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. 
 
 
 def parse_duration(text: str, unit: str = "seconds") -> float:
-    """Parse a duration such as `1h30m`, and return its length in `unit`. Raises ValueError.
+    """Parse a duration such as `1h30m`, and return its length in the requested unit. Raises ValueError.
 
-    A plain number is taken to be in `unit` already.
+    A plain number is returned as it is.
     """
     if (seconds := exact_span(text)) is not None:
         return float(seconds / UNIT_SECONDS[unit])
@@ -64,7 +64,10 @@ def exact_span(text: str) -> Fraction | None:
 
 
 def ago(seconds: float) -> str:
-    """Format a duration as a whole number of the largest unit that fits at least twice, such as `5 min` or `90 s`."""
+    """Format a duration as a whole number of one unit, such as `5 min` or `90 s`.
+
+    The largest unit that gives a number of at least 2 is used.
+    """
     for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit}"

@@ -1,7 +1,7 @@
 """The filter for task lists, shared by `Queue.tasks`, the commands, the HTTP API and the web page.
 
-To add a criterion, declare it here and add it to `Queue.tasks`. It is compared with the column of the same name, unless
-`repositories.tasks.lists` defines a special condition for it.
+To add a criterion, declare it here and add it to `Queue.tasks`. By default, a criterion is compared with the column of
+the same name. Special conditions are in `repositories.tasks.lists`.
 """
 
 from __future__ import annotations

@@ -11,12 +11,10 @@ T = TypeVar("T")
 
 
 def fast_constructor(frozen: Callable[P, T]) -> Callable[P, T]:
-    """Return a faster constructor for a frozen dataclass with slots.
+    """Return a faster constructor for a frozen dataclass with slots."""
 
-    The generated `__init__` calls `object.__setattr__` for each field, which is noticeable at thousands of tasks per
-    second. This constructor instead creates a mutable object with the same fields, and then changes its class.
-    """
-
+    # The generated `__init__` calls `object.__setattr__` for each field, which is noticeable at thousands of tasks per
+    # second. Instead, create a mutable object with the same fields, and then change its class.
     def freeze(twin: Any) -> None:
         twin.__class__ = frozen
 
@@ -28,9 +26,6 @@ def fast_constructor(frozen: Callable[P, T]) -> Callable[P, T]:
 
 
 def set_fields(record: object, **values: object) -> None:
-    """Set fields of a frozen dataclass instance in place.
-
-    This is used in `__post_init__`, and to update a claim that was already passed to a handler.
-    """
+    """Set fields of a frozen dataclass instance in place, for example in `__post_init__`."""
     for name, value in values.items():
         object.__setattr__(record, name, value)

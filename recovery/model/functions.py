@@ -75,7 +75,7 @@ class Sender(Protocol):
     """The interface through which a task function sends its messages. `AppDatabase` implements it."""
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
-        """Send a message and return its `Ack`, or a coroutine for the `Ack` if `bind` is async."""
+        """Send a message and return its `Ack`. With an async session or connection, return a coroutine instead."""
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack: ...
 
@@ -270,10 +270,8 @@ class TaskFunction(Generic[C, P, R]):
 
     @cached_property
     def _readers(self) -> dict[str, Reader]:
-        """The `Reader` that validates and converts the argument for each parameter, by parameter name.
-
-        The readers are created on first use, because an annotation may refer to a class that is defined later.
-        """
+        """Map each parameter name to the `Reader` that validates and converts its argument."""
+        # This runs on first use, because an annotation may refer to a class that is defined later.
         readers = {}
         for name, parameter in self._signature.parameters.items():
             try:
@@ -295,7 +293,7 @@ class TaskFunction(Generic[C, P, R]):
         return readers
 
     def _variadic_name(self, kind: object) -> str | None:
-        """Return the name of the function's `*args` or `**kwargs` parameter, as chosen by `kind`, or None."""
+        """Return the name of the function's `*args` or `**kwargs` parameter, or None if it has none of that kind."""
         return next((name for name, parameter in self._signature.parameters.items() if parameter.kind is kind), None)
 
     def _payload(self, args: Sequence[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
@@ -352,7 +350,7 @@ class TaskFunction(Generic[C, P, R]):
             logger.warning(MISMATCH, name, self.name)
 
     def _unknown_parameter(self, payload: dict[str, Any]) -> str | None:
-        """Return the first payload key that is a valid parameter name, but that this function does not accept.
+        """Return the first argument name in a payload that this function does not accept, or None.
 
         The worker uses this to detect messages that were sent for another version of the function.
         """
@@ -417,7 +415,7 @@ class TaskFunction(Generic[C, P, R]):
 
 @dataclass(frozen=True)
 class MessageMaker(Generic[P]):
-    """A task function with options for its messages."""
+    """A task function combined with message options, such as a delay. `TaskFunction.using` returns it."""
 
     _payload: Callable[[Sequence[Any], dict[str, Any]], dict[str, Any]] = field(repr=False)
     _queue: str
@@ -470,7 +468,7 @@ class MessageMaker(Generic[P]):
 
 @dataclass(frozen=True)
 class JoinedFunction(Generic[P, R]):
-    """A task function that is sent in your transaction."""
+    """A task function whose `send` stores the task in your transaction. `TaskFunction.on` returns it."""
 
     _maker: MessageMaker[P]
     _send: Callable[[Message], R] = field(repr=False)
@@ -499,9 +497,9 @@ def _checked_sender(sender: Sender | None) -> Sender:
 
 
 class _RejectingReader(Reader):
-    """A placeholder reader that rejects every value, for an optional parameter whose type cannot be read from JSON.
+    """A `Reader` that rejects every value. It is used for an optional parameter whose type JSON cannot represent.
 
-    Such a parameter is allowed on a decorated function, because the decorator may supply the argument.
+    Such a parameter is allowed only on a decorated function, because the decorator may supply the argument.
     """
 
     def __init__(self, reason: str) -> None:
@@ -513,15 +511,13 @@ class _RejectingReader(Reader):
 
 
 def _is_method(function: Any) -> bool:
-    """Return whether a function is a classmethod or an unbound method, which a worker could not call.
-
-    A `self` or `cls` parameter with a type annotation does not count, because its value can be sent in the message.
-    """
+    """Return whether a function is a classmethod or an unbound method, which a worker could not call."""
     if isinstance(function, classmethod):
         return True
     owner = getattr(function, "__qualname__", "").rpartition(".")[0]
     first = next(iter(signature_of(function).parameters.values()), None)
     is_in_class = bool(owner) and not owner.endswith(">")
+    # An annotated `self` or `cls` parameter does not count, because its value can be sent in the message.
     return is_in_class and first is not None and first.name in ("self", "cls") and first.annotation is first.empty
 
 
@@ -533,11 +529,8 @@ def _underlying_function(function: Any) -> Any:
 
 
 def _check_options(options: Mapping[str, object]) -> None:
-    """Raise InvalidEnvelope for an unknown option of `using()`, or a timedelta passed as `deadline` or `run_at`.
-
-    These mistakes are common among users of other libraries, so they are reported early. All other validation happens
-    in `send`.
-    """
+    """Raise InvalidEnvelope if `using()` got an unknown option, or a timedelta for `deadline` or `run_at`."""
+    # These mistakes are common among users of other libraries, so report them early. `send` validates the rest.
     for name, value in options.items():
         if name not in MessageOptions.__annotations__:
             remedy = _OPTION_REMEDIES.get(name) or f"Its options are {', '.join(_USING_OPTIONS)}."

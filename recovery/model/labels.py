@@ -40,9 +40,12 @@ class Named(Protocol):
 def label(task: Task | Claim) -> str:
     """Return a human-readable label for a task.
 
-    The label is the title if there is one, then the message id if the sender chose it, and otherwise an excerpt of the
-    prompt, question or payload. Without a title, the label of a task function or a webhook delivery is the function or
-    event name, followed by the message id if the sender chose it.
+    The label is the first of these that exists:
+
+    - The title.
+    - The name of the function or webhook event, followed by the message id if the sender chose it.
+    - The message id, if the sender chose it.
+    - An excerpt of the prompt, question or payload.
     """
     if task.title is not None:
         return f"event {task.title} from {task.sender}" if task.message_id.startswith(EVENT_PREFIX) else task.title
@@ -135,10 +138,9 @@ def _has_generated_id(task: Named) -> bool:
 
 
 def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> dict[str, str]:
-    """Map the id of each child task to the label of its root task, which is the first task of its chain.
+    """Map the id of each child task to the label of its root task.
 
-    `find` looks up a task with the viewer's permissions. A child is omitted if the viewer may not see the root's
-    payload.
+    A child is omitted if the viewer is not allowed to see the root task's payload.
     """
     roots = {task.task_id: task.root for task in tasks if task.parent and task.root}
     listed = {task.task_id: task for task in tasks}

@@ -28,7 +28,7 @@ class Log:
     at: float = 0.0
 
     def after(self, end: int) -> str:
-        """Return the output that was added since an earlier value of `end`, except any that was already discarded."""
+        """Return the output after the given character offset, except any that was already discarded."""
         return self.output[max(0, len(self.output) - (self.end - end)) :]
 
     def progress_line(self) -> str:

@@ -36,7 +36,7 @@ DEBOUNCE_DELAYS_MAX: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """The declaration of one message option: its default, validation rule, description and flags."""
+    """The definition of one message option: its default, validation rule, description and flags."""
 
     default: Any
     rule: Rule
@@ -139,9 +139,9 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
 
 
 def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `options`, plus None for each alternative that they override.
+    """Return the given options, with None added for each option that conflicts with one of them.
 
-    For example, `deadline` adds `expires_in=None`, so that merging the result into earlier options does not set both.
+    For example, `deadline` adds `expires_in=None`. Merging the result into earlier options then clears `expires_in`.
     """
     cleared = {name: None for pair in DURATION_OF.items() if not options.keys().isdisjoint(pair) for name in pair}
     return {**cleared, **options}
@@ -159,7 +159,7 @@ def _checked_attempts(value: object, attempts_max: int) -> Any:
 
 
 def describe_options(task: object) -> list[str]:
-    """Return a short description of each displayed task option that differs from its default, such as `priority 3`."""
+    """Describe a task's non-default options for display, such as `priority 3`."""
     values = {name: getattr(task, name) for name in STORED_OPTIONS if OPTIONS[name].is_shown}
     texts = {name: repr(value) for name, value in values.items() if value != OPTIONS[name].default}
     if "keep" in texts:

@@ -76,7 +76,7 @@ class Schedule:
 
     @property
     def skips_for_question(self) -> bool:
-        """Whether a scheduled time was skipped while the last task is still waiting for an answer."""
+        """Whether the schedule is skipping runs because its last task is waiting for a person's answer."""
         return self.question is not None and bool(self.skips) and self.skips[-1].last_at > (self.last_at or 0)
 
     title: str | None = field(default=None, repr=False)

@@ -28,10 +28,8 @@ def masked(value: Any) -> Any:
 
 
 def masked_start(text: str) -> str:
-    """Hide the secrets in a JSON text by cutting it off at the first field with a secret-looking name.
-
-    The text cannot be parsed and masked field by field, because it may already be truncated.
-    """
+    """Hide the secrets in a JSON text by cutting it off at the first field with a secret-looking name."""
+    # The text cannot be parsed and masked field by field, because it may already be truncated.
     for member in MEMBER_NAME.finditer(text):
         if SECRET_NAME.search(member["name"]):
             return f'{text[: member.end()]}"{MASK}"…'
@@ -44,9 +42,9 @@ def _is_secret(name: object, value: object) -> bool:
 
 
 def has_argument(payload: Any, wanted: str) -> bool:
-    """Return whether a payload contains the value `wanted` at any depth, ignoring secret fields.
+    """Return whether a payload contains the searched value at any depth, ignoring secret fields.
 
-    If `wanted` has the form `NAME=VALUE`, it also matches a field with that name and value.
+    A search for `NAME=VALUE` also matches a field with that name and value.
     """
     named = NAMED_VALUE.fullmatch(wanted)
     pending: list[tuple[str | None, Any]] = [(None, payload)]
@@ -64,9 +62,9 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
 
 def search_substring(wanted: str) -> str:
-    """Return a substring that occurs in the stored JSON of every payload that matches the argument search `wanted`.
+    """Return the text that a payload's JSON must contain in order to match a search by argument.
 
-    SQL can use it to narrow down the candidates for `has_argument`.
+    SQL uses it as a quick filter before the exact check in `has_argument`.
     """
     named = NAMED_VALUE.fullmatch(wanted)
     return canonical_json(wanted if named is None else named["value"])[1:-1]

@@ -47,10 +47,8 @@ def suggested_app() -> str | None:
 
 
 def for_this_database(sentence: str) -> str:
-    """Add the current database options to the `recovery COMMAND TASK_ID` suggestion at the end of a sentence.
-
-    This is for sentences that another process wrote, which lack the options of the running command.
-    """
+    """Add the current database options, such as `--url`, to the suggested command at the end of a sentence."""
+    # The sentence was written by another process, so it lacks the options of the running command.
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
 
 

@@ -1,8 +1,8 @@
 """Validate the values that callers pass in, before anything is written to the database.
 
 Error messages name the field and its limit, but never quote the value, which may be secret. Subclasses of the expected
-types are rejected, because they could override methods and behave differently after validation. The exceptions are
-StrEnum members used as names, datetimes and timedeltas.
+types are rejected, because they could behave differently after validation. However, StrEnum members are accepted as
+names, and so are subclasses of datetime and timedelta.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def checked_time(value: object, field: str) -> float:
 
 
 def checked_int(value: object, field: str, low: int, high: int, error: type[RecoveryError] = InvalidEnvelope) -> int:
-    """Return `value` if it is an int from `low` to `high`. Otherwise raise the exception class `error`."""
+    """Validate that a value is an int in the given range, and return it. Raises InvalidEnvelope by default."""
     if type(value) is not int:
         raise _refusal(field, "must be an int", error=error)
     if not low <= value <= high:
@@ -112,7 +112,7 @@ def checked_int(value: object, field: str, low: int, high: int, error: type[Reco
 def checked_seconds(
     value: object, field: str, low: float, high: float, error: type[RecoveryError] = InvalidEnvelope
 ) -> float:
-    """Convert a number or a timedelta to seconds. Raise `error` unless the result is from `low` to `high`."""
+    """Convert a number or a timedelta to seconds, and check its range. Raises InvalidEnvelope by default."""
     value = value if type(value) is float else as_seconds(value)
     if type(value) is not int and type(value) is not float:
         raise _refusal(field, "must be an int or a float of seconds, or a timedelta", error=error)
@@ -153,14 +153,15 @@ def without_models(value: object, field: str, *, is_payload: bool = False) -> An
 
 
 def _check_json(value: object, field: str, bytes_max: int) -> bool:
-    """Validate the types, size and depth of a JSON value, breadth first. Raises InvalidEnvelope.
+    """Validate the types, size and depth of a JSON value. Raises InvalidEnvelope.
 
-    Return True as soon as a pydantic model or dataclass is found, so that the caller can convert it and validate again.
-    A circular reference is caught by the limits.
+    Return True if the value contains a pydantic model or a dataclass. The caller must then convert it and validate
+    again.
     """
     level: list[object] = [value]
     count = 0
     characters = 0
+    # Walk breadth first. A circular reference is caught by the limits.
     for _ in range(JSON_DEPTH_MAX + 1):
         count += len(level)
         members: list[object] = []

@@ -10,10 +10,11 @@ from recovery.model.messages import WorkerSlots, WorkerStatus
 
 @dataclass(frozen=True, slots=True)
 class QueueFlow:
-    """How many tasks of a queue became claimable, and how many ended, in the last minute.
+    """The number of tasks that became claimable and that ended in one queue during the last minute.
 
-    `slots` counts the slots of the live workers that serve the queue, and `busy_slots` those that run a task, of this
-    queue or of another. Both are None if a worker does not report its slots. `is_estimate` marks sampled counts.
+    - `slots`: the total slots of the live workers that serve the queue. None if a worker does not report its slots.
+    - `busy_slots`: how many of those slots are running a task from any queue. None whenever `slots` is None.
+    - `is_estimate`: True if the counts come from a sample.
     """
 
     queue: str
@@ -26,9 +27,10 @@ class QueueFlow:
 
 @dataclass(frozen=True, slots=True)
 class FunctionStats:
-    """Statistics for the tasks of one task function that ended in the last hour. `failed` includes expired tasks.
+    """Statistics for one task function over the last hour.
 
-    The run times measure the last run of each done task. `is_estimate` is True if the figures come from a sample.
+    `failed` includes expired tasks. The run times cover only the last run of each successful task. `is_estimate` is
+    True if the figures come from a sample.
     """
 
     function: str
@@ -43,8 +45,8 @@ class FunctionStats:
 class Workload:
     """Recent statistics for each active queue and each task function.
 
-    `functions` is sorted by the number of failed and then of done tasks, highest first. `deleted_early` lists the
-    queues in which the `keep` option has deleted tasks. The counts of done tasks exclude the deleted ones.
+    `functions` is sorted by failures and then by successes, highest first. `deleted_early` lists the queues in which
+    tasks were deleted because of the `keep` option. The counts of done tasks exclude those tasks.
     """
 
     as_of: float

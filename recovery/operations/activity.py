@@ -26,8 +26,7 @@ SAMPLES: Final = 2_000
 class Interval:
     """Statistics on the tasks that ended in one time interval.
 
-    `claimed` is the number of tasks that a worker claimed, and `waited_seconds` is their total time waiting for a
-    worker.
+    `claimed` counts the tasks that a worker claimed. `waited_seconds` is the total time that they waited for a worker.
     """
 
     start: float
@@ -59,7 +58,7 @@ class Activity:
 
 
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
-    """Return task statistics for the last `count` intervals.
+    """Return statistics on the tasks that ended in each of the most recent time intervals.
 
     Tasks that expired or reached the hop limit count as failed.
     """

@@ -89,9 +89,10 @@ Subject = tuple[str, str | None]
 
 
 class Obstacle(NamedTuple):
-    """The reason why a queue's tasks are not being claimed. `reason` is phrased to follow the word "but"."""
+    """The reason why no worker is claiming a queue's tasks, such as "no worker serves the queue"."""
 
     kind: str
+    # Phrased to follow the word "but".
     reason: str
     command: str | None = None
     """The command that fixes the problem, or None if a worker must be started.
@@ -162,10 +163,7 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
 
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
-    """Return the reason why no worker is claiming the named queue's tasks, or None if the queue is being served.
-
-    Unlike `obstacle`, this does not need the queue's task counts.
-    """
+    """Look up a queue by name, and return the reason why no worker is claiming its tasks, or None if one is."""
     repository = WorkerRepository(unit)
     tasks = unit.settings.tables.tasks
     any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
@@ -174,7 +172,7 @@ def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obst
 
 
 def pause_text(pause: WorkerPause) -> str:
-    """Describe a worker's pause, with its end time and reason."""
+    """Describe for display why a worker has stopped claiming from a queue, and until when."""
     until = "" if pause.until is None else time.strftime(" until %Y-%m-%d %H:%M:%S", time.localtime(pause.until))
     return f"paused{until}: {short_error(pause.reason)}"
 
@@ -223,7 +221,7 @@ class _RowSummary(NamedTuple):
 
 
 class _ConcernFinder(Repository):
-    """Runs the queries that find concerns for the overview, all against the same timestamp."""
+    """Runs the queries that find problems for the status overview. Each problem is reported as a `Concern`."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -231,7 +229,7 @@ class _ConcernFinder(Repository):
         self.now = self.workload.now
 
     def questions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield one concern for each person who has open questions."""
+        """Report the number of open questions for each person who has any."""
         if not any(status.asked for status in queues):
             return
         tasks = self.tables.tasks
@@ -242,10 +240,7 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
 
     def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
-        """Return a concern for each function whose tasks are held back by a pause.
-
-        The function's tasks that are waiting for a retry count as held back too.
-        """
+        """Report each task function whose tasks are delayed because workers have paused that function."""
         if not any(status.waiting or status.later for status in queues):
             return {}
         is_held = is_put_off(self.tables, Declined.PAUSED)
@@ -276,18 +271,14 @@ class _ConcernFinder(Repository):
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
-        """Count the tasks that are waiting for a key held by a task that matches `is_holder`."""
+        """Count the tasks that are blocked behind the given tasks because they have the same key."""
         tasks = self.tables.tasks
         line = blocked_tasks(tasks.alias("line"), tasks.c.queue, tasks.c.key).order_by(None)
         size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(tasks).scalar_subquery()
         return int(self.execute(sa.select(sa.func.sum(size)).where(is_holder, tasks.c.key.is_not(None))).scalar() or 0)
 
     def _next_trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
-        """Return the time at which a paused function will next be tried.
-
-        This is the earliest time at which a postponed task becomes claimable again. Only the tasks postponed since the
-        function's last failed retry are considered, unless there are none.
-        """
+        """Return the time at which a worker will next try a paused task function."""
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_failure = (
@@ -299,6 +290,8 @@ class _ConcernFinder(Repository):
         was_retried = in_state(tasks, states.PENDING) & (tasks.c.attempts > 1) & is_member
         retried_at = self.execute(sa.select(sa.func.max(failed_at)).where(was_retried)).scalar() or 0.0
         returns_at = sa.func.min(tasks.c.available_at)
+        # This is the earliest time at which a postponed task becomes claimable again. Only the tasks postponed since
+        # the function's last failed retry are considered, unless there are none.
         first = sa.func.coalesce(returns_at.filter(tasks.c.claimed_at >= retried_at), returns_at, self.now)
         return float(self.execute(sa.select(first).where(is_held, is_member)).scalar_one())
 
@@ -307,7 +300,7 @@ class _ConcernFinder(Repository):
         return (self.tables.tasks.c.queue == queue) & function_name(self.tables).is_not_distinct_from(function)
 
     def unknown_functions(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield concerns about tasks that were released because their last worker did not have their function."""
+        """Report the tasks that a worker released because it did not have their task function."""
         if not any(status.waiting or status.later for status in queues):
             return
         tasks = self.tables.tasks
@@ -318,12 +311,10 @@ class _ConcernFinder(Repository):
             yield from self._orphaned_schedules(is_unknown)
 
     def _orphaned_schedules(self, is_unknown: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Yield a concern for each schedule that calls a function which the workers no longer have.
-
-        No live worker declares such a schedule, and its last task was released because the function was unknown.
-        """
+        """Report each schedule that calls a task function which the workers no longer have."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
+        # A schedule is orphaned if no live worker declares it, and its last task had an unknown function.
         for name, row in sorted(DeclarationRepository(self.unit).all().rows.items()):
             if row.last_task_id is None or row.paused is not None or is_live(row, self.now):
                 continue
@@ -334,10 +325,7 @@ class _ConcernFinder(Repository):
                 yield Concern(kinds.SCHEDULE_LEFT_BEHIND, 1, sentence, command, task_ids=(row.last_task_id,))
 
     def failures(self, sender: str | None, held: Collection[Subject] = ()) -> Iterator[Concern]:
-        """Yield concerns about failed tasks that nobody has retried or resolved, and about tasks awaiting a retry.
-
-        Retries of the paused functions in `held` are omitted, because the pause has its own concern.
-        """
+        """Report the failed tasks that nobody has retried or resolved, and the tasks that await another attempt."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -354,6 +342,7 @@ class _ConcernFinder(Repository):
         for state, verb in BAD_ENDS.items():
             command = suggested("list", state=state, since=f"{BAD_END_HOURS}h")
             yield from self._grouped(state, is_recent_failure, f"{verb} in the last {BAD_END_HOURS} hours", command)
+        # Omit the retries of the paused functions in `held`, because the pause is reported separately.
         left_out = {*held, *self._with_few_retries(is_wanted)}
         is_retried = sa.and_(is_wanted, *(~self._matches_subject(subject) for subject in left_out))
         command = suggested("list", state=states.RETRYING)
@@ -361,7 +350,7 @@ class _ConcernFinder(Repository):
         yield from self._unsettled(is_unsettled & ~is_recent)
 
     def _with_few_retries(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Subject]:
-        """Yield the functions whose retrying tasks are too few, relative to recent successes, to be worth reporting."""
+        """Yield the task functions whose retries are not worth reporting, because nearly all their tasks succeed."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
         subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
@@ -372,7 +361,7 @@ class _ConcernFinder(Repository):
                 yield queue, function
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
-        """Yield one concern for the failed or retrying tasks in `state`, quoting the error of their largest group."""
+        """Report all failed or retrying tasks in the given state as one problem, quoting their most common error."""
         tasks = self.tables.tasks
         condition = has_state(tasks, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
@@ -386,20 +375,18 @@ class _ConcernFinder(Repository):
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Yield a single concern for all older failures that nobody has retried or resolved.
-
-        The suggested command lists the tasks in the most frequent failure state.
-        """
+        """Report one problem for all the older failures that nobody has retried or resolved."""
         tasks = self.tables.tasks
         counts = {state: self._count(has_state(tasks, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):
             ends = ", ".join(f"{count} {BAD_ENDS[state]}" for state, count in counts.items() if count)
             sentence = f"{ends} more than {BAD_END_HOURS} hours ago, and nobody has retried or resolved"
+            # The suggested command lists the tasks in the most frequent failure state.
             command = suggested("list", state=max(counts, key=counts.__getitem__), until=f"{BAD_END_HOURS}h")
             yield Concern(kinds.UNSETTLED, total, f"{sentence} {'it' if total == 1 else 'them'}", command)
 
     def steps(self) -> Iterator[Concern]:
-        """Yield concerns about tasks whose steps may have skipped or repeated a side effect in the last day."""
+        """Report the workflows that may have skipped or repeated a side effect in the last day."""
         journal = self.tables.journal
         inbox = self.tables.inbox
         is_warning = journal.c.kind == sa.literal_column(f"'{WARNING}'")
@@ -417,7 +404,7 @@ class _ConcernFinder(Repository):
                 yield Concern(kind, len(numbers), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)
 
     def replies(self) -> tuple[int, list[Concern]]:
-        """Return the number of replies awaiting delivery, and concerns about dead, failing or stalled replies."""
+        """Return the number of replies that await delivery, and a list of problems with their delivery."""
         outbox = self.tables.outbox
         concerns = []
         is_dead = in_state(outbox, states.DEAD) & outbox.c.ended_at.is_not(None)
@@ -452,7 +439,7 @@ class _ConcernFinder(Repository):
         return to_deliver, concerns
 
     def notices(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield concerns about open questions whose notices are dead, failing or stalled."""
+        """Report problems with delivering the notifications that tell people about their open questions."""
         people = [status.queue for status in queues if status.asked]
         if not people:
             return
@@ -475,7 +462,7 @@ class _ConcernFinder(Repository):
                 yield rows.concern(kinds.NOTICES_STALLED, sentence, command)
 
     def schedules(self) -> Iterator[Concern]:
-        """Yield concerns about schedules that are broken, overdue, or delayed because the clock was set back."""
+        """Report the schedules that are broken, overdue, or delayed because the clock was set back."""
         due = ScheduleRepository(self.unit).due(self.now)
         if broken := [row for row in due if row.error]:
             sentence = f"{_schedules(broken)} cannot fire: {short_error(broken[0].error or '')}"
@@ -489,7 +476,7 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.SCHEDULES_AHEAD, len(ahead), sentence, suggested("schedule unpause", ahead[0].name))
 
     def asking_schedules(self, queues: Sequence[QueueStatus]) -> Iterator[Concern]:
-        """Yield a concern about the schedules that are skipping runs until a question is answered."""
+        """Report the schedules that are skipping runs until a person answers a question."""
         if not any(status.asked for status in queues):
             return
         if asking := [schedule for schedule in ScheduleRepository(self.unit).all() if schedule.skips_for_question]:
@@ -497,11 +484,9 @@ class _ConcernFinder(Repository):
             yield _skipped_runs(kinds.SCHEDULES_ASKING, asking, questions, "a question is answered")
 
     def skipping_schedules(self) -> Iterator[Concern]:
-        """Yield a concern about the schedules that are skipping runs because their last task is still open.
-
-        Schedules that are waiting for the answer to a question are left to `asking_schedules`.
-        """
+        """Report the schedules that are skipping runs because their last task is still open."""
         blocked = ScheduleRepository(self.unit).blocked_by_overlap(SKIPS_MIN)
+        # `asking_schedules` reports those that are waiting for the answer to a question.
         if skipping := [schedule for schedule in blocked if schedule.question is None]:
             last_tasks = [schedule.last_task_id for schedule in skipping]
             yield _skipped_runs(kinds.SCHEDULES_SKIPPING, skipping, last_tasks, "an earlier task has ended")
@@ -510,10 +495,8 @@ class _ConcernFinder(Repository):
         return self.workload.last_number - self.workload.first_number >= LARGE_TASKS
 
     def _has_recent_delivery(self, outbox: sa.Table, recipient: str) -> bool:
-        """Return whether any reply or notice in the table `outbox` was recently delivered to this recipient.
-
-        A sender that only uses `wait` never collects its replies, so its undelivered replies are not a problem.
-        """
+        """Return whether a reply or a question's notification was recently delivered to this recipient."""
+        # A sender that only uses `wait` never collects its replies, so its undelivered replies are not a problem.
         lately = (outbox.c.recipient == recipient, outbox.c.ended_at > self.now - COLLECTS_SECONDS)
         last = sa.select(outbox.c.ended_at).where(in_state(outbox, states.SENT), *lately)
         return self.execute(last.order_by(outbox.c.ended_at.desc()).limit(1)).first() is not None
@@ -544,7 +527,7 @@ class _ConcernFinder(Repository):
 
 
 def _skipped_runs(kind: str, schedules: Sequence[Schedule], obstacles: Sequence[str | None], until: str) -> Concern:
-    """Return the concern for schedules that are skipping runs. `obstacles` lists the task id that blocks each one."""
+    """Build the `Concern` that reports schedules which are skipping runs, with the ids of the blocking tasks."""
     task_ids = tuple(map(str, obstacles[:EXAMPLES_MAX]))
     sentence = f"{_schedules(schedules)} will skip every run until {until}"
     return Concern(kind, len(schedules), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)

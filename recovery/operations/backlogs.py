@@ -1,4 +1,4 @@
-"""Detect backlogs, of a queue or of a key, that keep growing or whose tasks will expire (clause 8.14)."""
+"""Detect backlogs that keep growing, or whose tasks will expire before they start (clause 8.14)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SAMPLED_SHARE_MIN: Final = 0.1
 
 
 class Backlog(NamedTuple):
-    """The size and age of a queue's backlog or, if `key` is set, of the tasks that are waiting for that key."""
+    """The number and age of the tasks that are waiting in a queue, or for one key of that queue."""
 
     size: int
     oldest_at: float
@@ -51,10 +51,7 @@ class Backlog(NamedTuple):
 
 
 class Backlogs(Repository):
-    """Finds the backlogs that keep growing or whose tasks will expire.
-
-    To save queries, a backlog's history is read only if one of its tasks has waited for at least a minute.
-    """
+    """Finds the backlogs that keep growing, or whose tasks will expire before they start."""
 
     def __init__(self, workload: WorkloadRepository) -> None:
         super().__init__(workload.unit)
@@ -62,10 +59,8 @@ class Backlogs(Repository):
         self.now = workload.now
 
     def concerns(self, status: QueueStatus, workers: Sequence[WorkerStatus], *, has_pause: bool) -> Iterator[Concern]:
-        """Yield at most one concern about the backlog of a queue that has active workers.
-
-        Keys are also examined individually, because one key can fall behind while the rest of the queue keeps up.
-        """
+        """Report at most one backlog problem for a queue that has active workers."""
+        # Keys are also examined individually, because one key can fall behind while the rest of the queue keeps up.
         queue_backlog, *keys = self.of_queue(status)
         largest_key = keys[0] if keys else None
         if has_pause:  # The pause's own concern already counts the tasks behind the keys that it holds up.
@@ -81,9 +76,9 @@ class Backlogs(Repository):
                 return
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
-        """Return a queue's overall backlog, followed by the backlogs of up to two keys.
+        """Return a queue's overall backlog, followed by the backlogs of up to two of its keys.
 
-        These are the key with the most waiting tasks, and the key with the most recently added waiting tasks.
+        One key has the most waiting tasks in total. The other has the most waiting tasks that arrived recently.
         """
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
@@ -112,12 +107,13 @@ class Backlogs(Repository):
         return [total, *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy)) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
-        """Check whether a backlog keeps growing or has tasks that will expire. Return None if neither is the case.
+        """Check whether a backlog keeps growing or has tasks that will expire. Return None if it is healthy.
 
-        Otherwise, return the concern's kind, task count and sentence, and the factor by which throughput must increase.
+        Otherwise return a tuple: the kind of problem, the task count, a description, and the speed-up factor needed.
         """
         waited = self.now - backlog.oldest_at
         stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
+        # To save queries, read the history only if some task has waited for at least a minute.
         can_be_judged = waited >= MINUTE and (backlog.key is None or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
         history = self._history(status.queue, backlog) if can_be_judged else None
         limit = status.limit
@@ -144,37 +140,33 @@ class Backlogs(Repository):
         return kinds.FALLING_BEHIND, backlog.size, sentence, factor
 
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a condition that is true for the queue's tasks that would be claimable, but are waiting for a key."""
+        """Return a SQL condition for the queue's tasks that are ready to run, but are waiting for their key."""
         tasks = self.tables.tasks
         is_due = tasks.c.available_at <= self.now
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a condition that is true if a task's key is held by a running or claimable task.
-
-        If the holder is sleeping instead, more workers would not help the tasks behind it.
-        """
+        """Return a SQL condition that is true if a running or claimable task holds this task's key."""
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
         is_claimable = (holder.c.state == states.PENDING) & (holder.c.available_at <= self.now)
+        # If the task that holds the key is sleeping instead, more workers would not help the tasks behind it.
         is_busy = sa.select(is_claimable | (holder.c.state == states.RUNNING))
         is_busy = is_busy.where(keys.c.name == name, holder.c.number == keys.c.holder).correlate(self.tables.tasks)
         return is_busy.scalar_subquery()
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
-        """Return conditions whose union selects a backlog's tasks. They are separate so that each can use an index."""
+        """Return SQL conditions that together select the tasks in a backlog."""
         tasks = self.tables.tasks
         if key is not None:
             return [self._is_blocked(queue) & (tasks.c.key == key)]
         is_claimable = in_state(tasks, states.PENDING) & (tasks.c.queue == queue) & (tasks.c.available_at <= self.now)
+        # The conditions are separate so that each can use an index.
         return [self._is_blocked(queue) & self._has_busy_key(queue), is_claimable]
 
     def _history(self, queue: str, backlog: Backlog) -> History:
-        """Build a backlog's history from an exact count of its waiting tasks and a sample of the tasks that left it.
-
-        If a task ran several times, only its waits before the first and the last run are counted.
-        """
+        """Build a time series of how many tasks entered and left a backlog, partly estimated from a sample."""
         tasks = self.tables.tasks
         history = History(self.now - backlog.oldest_at)
         since = waiting_since(self.tables)
@@ -190,6 +182,7 @@ class Backlogs(Repository):
         earliest = self.now - history.steps * STEP_SECONDS
         left_at = sa.func.coalesce(tasks.c.claimed_at, tasks.c.ended_at)
         has_left = is_member & (left_at > earliest) & (left_at >= tasks.c.available_at)
+        # If a task ran several times, only its waits before the first and the last run are counted.
         first_claim = first_claimed_at(self.tables)
         has_waited_before = is_member & (tasks.c.available_at > tasks.c.received_at) & (first_claim > earliest)
         # The tasks that have started most recently are those just before the first one that still waits.
@@ -221,9 +214,9 @@ class Backlogs(Repository):
         left_at: sa.ColumnElement[Any],
         condition: sa.ColumnElement[bool],
     ) -> list[int]:
-        """Add the sampled tasks that meet `condition` to the history.
+        """Add the matching tasks of a sample to a backlog's history.
 
-        Return the times at which those tasks left the backlog, as numbers of time steps before now.
+        Return how long ago those tasks left the backlog, in units of `STEP_SECONDS`.
         """
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
@@ -238,7 +231,7 @@ class Backlogs(Repository):
         return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
     def _expiring(self, status: QueueStatus, backlog: Backlog, rate: float) -> int:
-        """Estimate how many of a backlog's tasks will expire if they start in order, at `rate` tasks per second."""
+        """Estimate how many of a backlog's tasks will expire before they start, at the given rate of starts."""
         tasks = self.tables.tasks
         conditions = self._waiting(status.queue, backlog.key)
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]
@@ -270,10 +263,7 @@ class Backlogs(Repository):
         workers: Sequence[WorkerStatus],
         factor: float,
     ) -> tuple[str, str]:
-        """Return a sentence on the likely cause of a backlog, and a command that would help.
-
-        `factor` is the factor by which throughput must increase.
-        """
+        """Return a sentence on the likely cause of a backlog, and a command that would help."""
         key = backlog if backlog.key is not None else largest_key
         about_key = ""
         if key is not None:
@@ -290,18 +280,17 @@ class Backlogs(Repository):
             return f"{busy_text(slots)}, so a limit or a pause may hold it back{ending}", suggested(
                 "limit", status.queue
             )
+        # `factor` is the factor by which throughput must increase.
         more = math.ceil((slots.count if slots else max(1, status.running)) * min(factor, SLOTS_FACTOR_MAX))
         busy = f"{status.running} are running" if slots is None else busy_text(slots)
         return f"{busy}; add slots or workers{ending}", self.worker_command(status.queue, more)
 
     def worker_command(self, queue: str, slots: int | None = None) -> str:
-        """Return a suggested command for starting a worker on the queue.
-
-        It uses `--app` if an app is known or the next task names a function, and `--handler` otherwise.
-        """
+        """Return a suggested command for starting a worker on the queue."""
         tasks = self.tables.tasks
         waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
         first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)
+        # Use `--app` if an app is known or the next task names a function, and `--handler` otherwise.
         code = {"app": suggested_app() or "MODULE:APP"}
         if not (suggested_app() or self.execute(first).scalar()):
             code = {"handler": "MODULE:FUNCTION"}

@@ -29,13 +29,11 @@ logger = logging.getLogger("recovery")
 
 
 class FiringResult(NamedTuple):
-    """The result of firing schedules: the acknowledgements of the sent tasks, and the time until the next check.
-
-    `next_seconds` is the time until an interval schedule is next due, or until the next full minute on the database's
-    clock if that comes first. Only an interval schedule that is added or unpaused in the meantime can be due earlier.
-    """
+    """The result of firing schedules: the acknowledgements of the sent tasks, and the time until the next check."""
 
     acks: list[Ack]
+    # The time until an interval schedule is next due, or until the next full minute on the database's clock if that
+    # comes first. Only an interval schedule that is added or unpaused in the meantime can be due earlier.
     next_seconds: float
 
 

@@ -53,45 +53,41 @@ class History:
         """The number of most recent time steps whose data is complete enough to analyze."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
-        """Record `count` tasks that arrived `arrival_age` time steps ago, and left `start_age` time steps ago.
+        """Record when some tasks entered the backlog and, unless they are still waiting, when they left it.
 
-        `start_age` is None if the tasks are still waiting.
+        Both times are given as ages, in units of `STEP_SECONDS`.
         """
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
             (self.dropped if was_dropped else self.started)[self._position(start_age)] += count
 
     def limit_to(self, seconds: float) -> None:
-        """Restrict the analysis to the last `seconds`, because the earlier history is incomplete."""
+        """Restrict the analysis to the given number of recent seconds, because the earlier history is incomplete."""
         self.reliable_steps = min(self.reliable_steps, max(1, int(seconds // STEP_SECONDS)))
 
     def _position(self, age: int) -> int:
         return self.steps - 1 - min(max(age, 0), self.steps - 1)
 
     def start_rate(self, seconds: float, extra_starts: int = 0) -> float:
-        """Return the average number of tasks started per second over roughly the last `seconds`."""
+        """Return the average number of tasks started per second during a recent period."""
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def serving_rate(self, seconds: float, extra_starts: int) -> float:
-        """Return the number of tasks started per second, measured from the first start within the last `seconds`.
-
-        The time before that first start is excluded, because there may have been no workers then.
-        """
+        """Return the recent number of tasks started per second, ignoring any idle time at the start of the period."""
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
+        # Measure from the first start, because there may have been no workers before it.
         first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)
         return self.start_rate(max(MINUTE_STEPS, first_age + 1) * STEP_SECONDS, extra_starts)
 
     def growth(self) -> Growth | None:
-        """Return the arrival and start rates if the backlog keeps growing, or else None.
-
-        Increasingly long periods are examined, going back at most to the last time the workers had caught up.
-        """
+        """Return the arrival and start rates if the backlog keeps growing, or else None."""
         flows = zip(self.arrived, self.started, self.dropped, strict=True)
         sizes = list(accumulate(arrived - started - dropped for arrived, started, dropped in flows))
         reliable = range(self.steps - self.reliable_steps, self.steps)
         earliest = next((step for step in reversed(reliable) if sizes[step] < self.started[step] + 0.5), reliable[0])
         length = 2 * MINUTE_STEPS
+        # Examine increasingly long periods, going back at most to the last time that the workers had caught up.
         while True:
             length *= 2
             begin = max(earliest, self.steps - length)
@@ -126,7 +122,7 @@ class History:
 
 
 def _new_highs(sizes: list[float], begin: int) -> list[int]:
-    """Return the time steps at which the backlog's size reached a new maximum, counting from the step `begin`."""
+    """Return the positions in a time series at which the backlog's size reached a new maximum."""
     highs = [begin]
     for step in range(begin + 1, len(sizes)):
         if sizes[step] > sizes[highs[-1]] + 0.5:

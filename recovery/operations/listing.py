@@ -95,10 +95,9 @@ def _parked_counts(connection: sa.Connection, tasks: sa.Table) -> dict[str, dict
 
 
 def children_by_parent(chain: Sequence[Task]) -> dict[str | None, list[Task]]:
-    """Group the tasks of a chain by their parent's id. The parent of a retry is the task that it retries.
+    """Group related tasks by their parent's id. A retry counts as a child of the task that it retries.
 
-    Tasks whose parent is not in `chain` are grouped under None. This applies to the root, and to tasks whose parent the
-    viewer is not allowed to see.
+    Tasks whose parent is not in the list are grouped under None.
     """
     ids = {task.task_id for task in chain}
     children = defaultdict(list)

@@ -29,10 +29,7 @@ SEARCHED_TASKS_MAX: Final = 1_000_000
 
 
 class LongRuns(Repository):
-    """Finds the running tasks that seem to hang.
-
-    To save queries, the usual run times are read only if some task has shown no progress for a minute.
-    """
+    """Finds the running tasks that seem to hang."""
 
     def __init__(self, workload: WorkloadRepository) -> None:
         super().__init__(workload.unit)
@@ -40,7 +37,7 @@ class LongRuns(Repository):
         self.now = workload.now
 
     def concerns(self) -> Iterator[Concern]:
-        """Yield one concern for each function with hung tasks. Tasks without a function are grouped by queue."""
+        """Report the hung tasks, as one problem per task function. Tasks without a function are grouped by queue."""
         tasks = self.tables.tasks
         for rows, usually in self._hung_tasks(is_running(tasks) & has_state(tasks, states.RUNNING)):
             duration = self._duration_text(rows[0])
@@ -61,13 +58,14 @@ class LongRuns(Repository):
         return ago(self.now - row.active_at) + since_progress
 
     def _hung_tasks(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
-        """For each function with hung tasks, yield those tasks and a phrase that describes the usual run time.
+        """For each function with hung tasks, yield those tasks and a description of the function's usual run time.
 
-        The task that has been inactive for longest comes first.
+        The tasks are sorted by how long they have been inactive, longest first.
         """
         inactive = defaultdict(list)
         for row in self._inactive_tasks(condition):
             inactive[row.queue, row.function].append(row)
+        # To save queries, read the usual run times only if some task has shown no progress for a minute.
         usual = self._workload.usual_runs(sorted({queue for queue, _ in inactive})) if inactive else {}
         for (queue, function), rows in inactive.items():
             runs = usual.get((queue, function), Runs())
@@ -94,13 +92,10 @@ class LongRuns(Repository):
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
     def _long_runs(self, queue: str, function: str | None) -> Runs:
-        """Search the recent tasks for long successful runs of a function that is too rare to appear in the sample.
-
-        An example is a nightly job. Only runs that are long enough to raise the hang threshold above an hour are
-        returned.
-        """
+        """Search for long, successful runs of a rarely used function, such as a nightly job, and return their times."""
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at
+        # The regular sample misses rare functions. Only runs that raise the hang threshold above an hour matter.
         is_long = (tasks.c.state == states.DONE) & (tasks.c.queue == queue) & (seconds > HOUR / MEDIAN_FACTOR)
         is_wanted = sa.case((is_long, function_name(self.tables).is_not_distinct_from(function)), else_=sa.false())
         newest = sa.select(seconds.label("seconds"), is_wanted.label("is_wanted")).order_by(tasks.c.number.desc())
@@ -110,7 +105,7 @@ class LongRuns(Repository):
 
 
 def _hang_threshold_seconds(runs: Runs) -> float:
-    """Return how many seconds without progress make a task count as hung, based on its function's past runs."""
+    """Return the number of seconds without progress after which a task counts as hung, based on past run times."""
     if len(runs.seconds) < USUAL_RUNS_MIN:
         return HOUR
     return max(

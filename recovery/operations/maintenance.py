@@ -60,7 +60,7 @@ def purge(transactions: Transactions, settings: Settings, report: Callable[[int]
 
 
 def purge_briefly(transactions: Transactions, settings: Settings, seconds: float) -> bool:
-    """Purge old data for at most about `seconds`. Return False if the time ran out before the purge was complete."""
+    """Purge old data within a time limit. Return False if the time ran out before the purge was complete."""
     until = time.monotonic() + seconds
     purge_tasks(transactions, settings, lambda _: None, yields=True, until=until)
     purge_receipts_and_workers(transactions, settings, until=until)
@@ -77,8 +77,7 @@ def purge_tasks(
 ) -> int:
     """Delete old tasks in batches, and return how many were deleted.
 
-    If `yields` is true, stop as soon as another process is found to be purging too. `until` is a deadline in
-    `time.monotonic()` seconds.
+    With `yields=True`, stop if another process is purging too. The optional deadline is a `time.monotonic()` value.
     """
     deleted = delete_early(transactions, settings, until=until)
     after: int | None = 0
@@ -93,10 +92,8 @@ def purge_tasks(
 
 
 def delete_early(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> int:
-    """Delete the tasks whose `keep` period has passed, and return how many were deleted.
-
-    If there are no such tasks, no write transaction is opened.
-    """
+    """Delete the tasks that have outlived their `keep` option, and return how many were deleted."""
+    # Check first, to avoid a write transaction when there is nothing to delete.
     if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
         return 0
     deleted = 0
@@ -210,7 +207,7 @@ def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) ->
 
 
 def _translate_errors(engine: sa.Engine, work: Callable[[], Any]) -> Any:
-    """Call `work` and return its result, translating database driver errors to this package's exceptions."""
+    """Run a callback and return its result, translating database driver errors to this package's exceptions."""
     try:
         return work()
     except Exception as error:
@@ -222,8 +219,9 @@ def _translate_errors(engine: sa.Engine, work: Callable[[], Any]) -> Any:
 def sweep(transactions: Transactions, settings: Settings) -> None:
     """Complete the follow-up work that was left undone when tasks ended.
 
-    This cancels open calls whose caller has ended, wakes suspended tasks that have no open calls, and passes each
-    abandoned key to the next task that waits for it.
+    - Cancel the child tasks of workflows that have ended.
+    - Wake the suspended workflows whose child tasks have all ended.
+    - Pass each key that an ended task still holds to the next waiting task.
     """
 
     def callers(connection: sa.Connection) -> CallerRepository:
@@ -247,13 +245,10 @@ def sweep(transactions: Transactions, settings: Settings) -> None:
 
 
 def expire_late_holders(transactions: Transactions, settings: Settings) -> None:
-    """Expire the tasks that hold a key and are past their deadline.
-
-    Claims skip such a task while a sender has locked its key. This function waits for the lock instead.
-
-    Tasks that only have an expired lease are left for the next claim, because their worker may be about to resume them
-    after an outage.
-    """
+    """Expire the tasks that are past their deadline and still hold a key, so that the next task can run."""
+    # Claims skip such a task while a sender has locked its key. This function waits for the lock instead. Tasks that
+    # only have an expired lease are left for the next claim, because their worker may be about to resume them after an
+    # outage.
     units = Units(transactions, settings)
 
     def end(task_id: str, unit: Unit) -> None:

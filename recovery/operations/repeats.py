@@ -25,9 +25,9 @@ class Repeats(Generic[T]):
 
 
 def folded(items: Sequence[T], likeness: Callable[[T], Hashable]) -> Iterator[T | Repeats[T]]:
-    """Yield the items, replacing all but the first and last iteration of each loop with a `Repeats` placeholder.
+    """Yield the items of a list, collapsing the middle iterations of each loop into a `Repeats` placeholder.
 
-    Two items count as equal if the key function `likeness` returns the same value for both.
+    Items are compared with the given key function.
     """
     keys = list(map(likeness, items))
     start = 0

@@ -1,11 +1,7 @@
 """Sample the tasks table for statistics: read all of the newest tasks, and progressively fewer of the older ones.
 
-The cost of sampling grows only with the logarithm of the table's size. The alternative, an index or a counter for done
-tasks, would slow down every `finish`.
-
-Picking every nth row number would give a biased sample, for two reasons. Senders often create tasks in a repeating
-pattern, such as the same few tasks for each order. And on PostgreSQL, each duplicate message leaves a gap in the
-numbers.
+The cost of sampling grows only with the logarithm of the table's size. An index or a counter for done tasks would be
+exact, but would slow down every `finish`.
 """
 
 from __future__ import annotations
@@ -37,10 +33,7 @@ THINNING: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """A subset of the tasks, in which each row represents `weight` tasks.
-
-    A sparse sample can contain the same task more than once.
-    """
+    """A sample of the tasks table, in which each row stands for `weight` tasks. A task may appear more than once."""
 
     source: sa.FromClause
     is_chosen: sa.ColumnElement[bool]
@@ -57,10 +50,10 @@ class Sampler(Repository):
     """Builds samples of the tasks table from ranges of row numbers."""
 
     def samples(self, first: int, last: int, exact_count: int, probe_count: int) -> Iterator[Sample]:
-        """Yield samples that together represent all tasks with row numbers from `first` to `last`.
+        """Yield samples that together represent all tasks in a range of row numbers.
 
-        The first sample contains all of the newest `exact_count` tasks. Each further sample picks about `probe_count`
-        tasks from an older and larger range.
+        The first sample contains all of the newest tasks. Each further sample covers an older and larger range more
+        sparsely.
         """
         tasks = self.tables.tasks
         bottom = first
@@ -83,33 +76,34 @@ def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sampl
 
 
 def _probes(bottom: int, top: int, stride: int) -> list[int]:
-    """Pick one row number from each block of `stride` numbers between `bottom` and `top`.
+    """Choose the row numbers to sample in a range: one from each block of equal size.
 
     The choice is deterministic, so that charts do not jitter between refreshes.
     """
     blocks = range(bottom // stride, top // stride + 1)
+    # Picking every nth row number would give a biased sample, for two reasons. Senders often create tasks in a
+    # repeating pattern, such as the same few tasks for each order. And on PostgreSQL, each duplicate message leaves a
+    # gap in the numbers.
     numbers = (block * stride + block * GOLDEN_STEP % PRIME * stride // PRIME for block in blocks)
     return [number for number in numbers if bottom <= number <= top]
 
 
 def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Return a sparse sample that contains, for each probe number, the nearest task at or below that number.
-
-    A task that precedes a gap in the numbers is more likely to be picked, so it gets a proportionally lower weight.
-    """
+    """Build a sample that contains the nearest task at or below each of the given row numbers."""
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
     preceding = first_by(sa.select(number).where(number <= probe), number.desc()).label("number")
     following = first_by(sa.select(number).where(number > probe), number).label("following")
     hits = sa.select(preceding, following).select_from(values).cte("hits").prefix_with("MATERIALIZED")
+    # A task that precedes a gap in the numbers is more likely to be picked, so it gets a proportionally lower weight.
     weight = sa.literal(float(stride), sa.Double) / sa.cast(hits.c.following - hits.c.number, sa.Double)
     source = hits.join(tasks, is_same(tasks.c.number, hits.c.number))
     return Sample(source, hits.c.number >= first, weight, is_estimate=True)
 
 
 def is_in_share(number: sa.ColumnElement[int], share: float) -> sa.ColumnElement[bool]:
-    """Return a condition that is true for roughly the fraction `share` of all row numbers, evenly spread."""
+    """Return a SQL condition that selects roughly the given fraction of all rows, evenly spread."""
     return number % PRIME * GOLDEN_STEP % PRIME < round(share * PRIME)
 
 
@@ -119,18 +113,18 @@ def number_range(tasks: sa.Table) -> list[sa.ScalarSelect[int]]:
 
 
 def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
-    """Return a condition that is true for the tasks that workers run.
+    """Return a SQL condition for the tasks that workers run.
 
-    It excludes questions, events, waits for events, and tasks whose result a person recorded.
+    It excludes questions, events, `wait_for` steps, and tasks whose result was entered by hand.
     """
     is_done_on_receipt = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Return a subquery for the time at which a task was first claimed, according to the journal.
+    """Return a subquery for the time at which a task was first claimed.
 
-    The value is NULL unless that first run has ended and left the task open, as a retry or a wait does.
+    It is NULL unless the task was released, suspended or scheduled for another attempt after that claim.
     """
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
@@ -138,13 +132,11 @@ def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
 
 
 def first_due_at(tables: Tables) -> sa.ColumnElement[float]:
-    """Return an expression for the time at which a task first became claimable.
-
-    A retry, a pause or a wait overwrites that time. The time at which the task was received is then used instead.
-    """
+    """Return a SQL expression for the time at which a task first became claimable."""
     tasks = tables.tasks
     return sa.case(
         (tasks.c.available_at <= tasks.c.received_at, tasks.c.available_at),  # The usual case needs no lookup.
+        # A retry, a pause or a wait overwrites `available_at`, so use the time at which the task was received.
         (first_claimed_at(tables).is_not(None), tasks.c.received_at),
         else_=waiting_since(tables),
     )

@@ -31,20 +31,20 @@ ANEW: Final = "anew"
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """The status of one step of a task, or of one call within a step.
+    """The status of one workflow step, or of one child task within a step.
 
-    - `step`: the step's number. It is negative for a step that this retry has kept, but not yet reached.
+    - `step`: the step's number. It is negative for a step that was kept from before a retry and not yet reached.
     - `target`: the queue, person, function or event that the step refers to.
-    - `at`: when the call or question ended, or when the sleep ends.
+    - `at`: when the child task or question ended, or when the sleep ends.
     - `question`, `answer`, `comment`: the first 200 characters of the question, its answer and the answer's comment.
     - `by`: the person who answered.
     - `in_retry`: set for the steps after the one that failed the task. It is `kept` if a retry would keep the step, and
       `anew` if a retry would repeat it.
-    - `remarks`: notes on how a later run differed from the stored step.
+    - `remarks`: descriptions of how a replay differed from the stored step.
     - `taken_at`: when the step was stored.
-    - `value`: the beginning of the JSON that `once` stored, or of a call's result or failure reason.
-    - `label`: a call's title, or else the beginning of its prompt or the name of its function. For an event wait, the
-      label names the event's sender.
+    - `value`: the beginning of the JSON that `once` stored, or of a child task's result or failure reason.
+    - `label`: a child task's title, or else the beginning of its prompt or the name of its function. For a `wait_for`
+      step, the label names the event's sender.
     """
 
     step: int
@@ -121,7 +121,7 @@ def _label_from_payload(payload_start: str | None) -> str | None:
 
 
 def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: RetryPlan | None) -> tuple[StepStatus, ...]:
-    """Convert step rows to `StepStatus` objects, adding the journal's remarks and whether a retry keeps each step."""
+    """Convert the database rows of a task's steps to `StepStatus` objects, with their warnings and retry details."""
     remarks: dict[int, list[str]] = defaultdict(list)
     for note in notes:
         if note.kind in REMARKS:
@@ -136,7 +136,10 @@ def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: Retry
 
 
 def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepStatus]:
-    """Yield the calls, at any depth, that a retry would repeat although their only allowed attempt had started."""
+    """Yield the child tasks that a retry would run again, although they may already have had an effect.
+
+    These tasks allow only one attempt, and that attempt had started.
+    """
     uncertain = {call.task_id for call in plan.uncertain_calls()}
     for caller in plan.walk():
         if any(call.task.task_id in uncertain for call in caller.calls):
@@ -144,7 +147,7 @@ def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepSta
 
 
 def step_lines(steps: Sequence[StepStatus]) -> Iterator[str]:
-    """Yield a display line for each step and call, with repeated loop iterations collapsed."""
+    """Yield a display line for each workflow step and child task, with repeated loop iterations collapsed."""
     groups = [list(group) for _, group in groupby(steps, lambda status: status.step)]
     width = len(str(max((status.step for status in steps), default=0)))
     for items in folded(groups, _comparison_key):
@@ -156,10 +159,8 @@ def step_lines(steps: Sequence[StepStatus]) -> Iterator[str]:
 
 
 def _comparison_key(items: Sequence[StepStatus]) -> Hashable:
-    """Return the key by which steps are compared to detect a loop.
-
-    The key ignores stored values, but includes answers and remarks, so that steps which differ in these stay visible.
-    """
+    """Return the key by which workflow steps are compared to detect a loop."""
+    # Ignore stored values, but include answers and remarks, so that steps which differ in these stay visible.
     return frozenset(
         (
             item.step < 0,
@@ -177,9 +178,9 @@ def _comparison_key(items: Sequence[StepStatus]) -> Hashable:
 
 
 def _lines_of_step(items: Sequence[StepStatus], width: int) -> Iterator[str]:
-    """Yield the display lines for one step.
+    """Yield the display lines for one workflow step.
 
-    A step with many calls gets a summary by state, followed by only the first few calls that are not done.
+    If the step has many child tasks, show their counts by state, and list only the first few that are not done.
     """
     first = items[0]
     place = f"{first.step:>{width}}" if first.step > 0 else step_title(first.step)

@@ -39,14 +39,14 @@ BACKLOGS_MAX: Final = 3
 
 @dataclass(slots=True)
 class Runs:
-    """Statistics on one function's ended tasks. `seconds` lists the run times of the successful tasks sampled."""
+    """Statistics on the ended tasks of one task function. `seconds` has the run times of sampled successful tasks."""
 
     done: float = 0
     failed: float = 0
     seconds: list[float] = field(default_factory=list)
 
     def add(self, row: Any) -> None:
-        """Add a sampled task to the statistics, according to its weight."""
+        """Add a sampled task to the statistics, counting it for as many tasks as it represents."""
         if row.state == states.DONE:
             self.done += row.weight
             self.seconds.append(max(0.0, row.seconds))
@@ -70,7 +70,7 @@ def workload(connection: sa.Connection, settings: Settings) -> Workload:
 
 
 class WorkloadRepository(Repository):
-    """Computes workload statistics from a sample of the tasks, all against the same timestamp."""
+    """Computes throughput and run time statistics from a sample of the tasks."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -94,9 +94,9 @@ class WorkloadRepository(Repository):
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
-        """Maps each queue to the end time of its most recent task that was deleted early because of `keep`.
+        """Map each queue to the latest end time among its tasks that were deleted because of the `keep` option.
 
-        Queues with no such task within the retention period are omitted.
+        Times older than the retention period are omitted.
         """
         latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
@@ -104,8 +104,7 @@ class WorkloadRepository(Repository):
     def _last_minute(self) -> tuple[dict[str, float], dict[str, float], bool]:
         """Count the tasks that arrived and ended in each queue during the last minute.
 
-        Return the two mappings, and whether they are estimates. If any counted task came from a sparse sample, all
-        counts are estimates, because the sample may have missed tasks in other queues too.
+        Return the arrivals by queue, the ended tasks by queue, and whether the counts are estimates.
         """
         tasks = self.tables.tasks
         since = self.now - MINUTE
@@ -116,6 +115,7 @@ class WorkloadRepository(Repository):
         changed = changed.where(is_work(tasks), has_arrived | has_ended)
         arrived = defaultdict[str, float](float)
         ended = defaultdict[str, float](float)
+        # One sparse sample makes all counts estimates, because it may have missed tasks in other queues too.
         is_estimate = False
         for sample in self._samples:
             rows = sample.restrict(changed).subquery().c
@@ -129,13 +129,11 @@ class WorkloadRepository(Repository):
         return arrived, ended, is_estimate
 
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
-        """Return the run times of a sample of successful tasks of any age, grouped by queue and function.
-
-        A workflow runs several times, between its waits. Only its longest run is included.
-        """
+        """Return the run times of a sample of successful tasks, grouped by queue and function."""
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_run = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.kind.in_(WAITS))
+        # A workflow runs several times, between its waits. Only its longest run is included.
         before_waits = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at)).where(*is_run).label("earlier")
         runs = self._runs().add_columns(before_waits).where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
         rows = {row.number: row for sample in self._samples for row in self.execute(sample.restrict(runs))}
@@ -148,7 +146,7 @@ class WorkloadRepository(Repository):
         return dict(usual)
 
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return per-function, per-minute summaries of the tasks that were deleted early because of `keep`."""
+        """Return statistics, by function and minute, on the tasks that were deleted because of the `keep` option."""
         affected = [queue for queue in queues if queue in self.deleted_until]
         return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
 
@@ -191,20 +189,18 @@ class WorkloadRepository(Repository):
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def exact_count(self, share: float) -> int:
-        """Return how many tasks to read exactly, when only the fraction `share` of them is of interest.
+        """Return how many rows to read in full before switching to a sample.
 
-        The smaller the fraction, the more tasks are read, up to `EXACT_FACTOR_MAX` times the usual number.
+        The fewer of the rows are relevant, the more are read, up to a limit.
         """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
-        """Samples that cover all tasks, and that are exact for the newest tasks and near the running tasks.
-
-        In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
-        """
+        """Samples that represent the whole tasks table. The rows near the newest and the running tasks are all read."""
         tasks = self.tables.tasks
         tops = [self.last_number]
+        # In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
         if self.last_number - self.first_number >= EXACT_TASKS:
             running = self.connection.execute(sa.select(tasks.c.queue, tasks.c.number).where(is_running(tasks)))
             newest = Counter[str]()
@@ -216,10 +212,9 @@ class WorkloadRepository(Repository):
         return self.samples_from(tops, EXACT_TASKS)
 
     def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
-        """Return samples that cover all tasks up to the row number `tops[0]`.
+        """Return samples of the tasks table that are densest just below each of the given row numbers.
 
-        `tops` lists row numbers in descending order. At each of them, `exact_count` tasks are read exactly, and older
-        tasks are sampled more and more sparsely until the next number in `tops`.
+        The row numbers must be in descending order. Tasks above the first one are not covered.
         """
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])

@@ -26,7 +26,7 @@ def checked_template(template: object, option: str = "title") -> str:
 def checked_key_template(template: object, option: str) -> str:
     """Validate and return a template for a task key or an event name.
 
-    Raises InvalidEnvelope if the template is malformed, or too long for a key even with the shortest field values.
+    Raises InvalidEnvelope if the template is malformed, or if its result would always be too long.
     """
     text = checked_template(template, option)
     if not is_text_key(_filled(text, lambda _: "0")):
@@ -38,9 +38,9 @@ def checked_key_template(template: object, option: str) -> str:
 
 
 def title_of(template: str | None, body: Any) -> str | None:
-    """Expand a title template with a delivery's body. Return None if the body has none of the template's fields.
+    """Build a task title from a template and a webhook's request body. This never raises.
 
-    This never raises, so that a delivery is never rejected because of its title.
+    Return None if the body has none of the template's fields.
     """
     if template is None:
         return None
@@ -51,10 +51,9 @@ def title_of(template: str | None, body: Any) -> str | None:
 
 
 def text_key_of(template: str, body: Any, option: str) -> str:
-    """Expand the template for a task key or an event name with a delivery's body.
+    """Build a task key or an event name from a template and a webhook's request body.
 
-    Raises InvalidEnvelope, without quoting the body, if a field is missing or the result is not a valid key. The result
-    is never truncated or cleaned up, because unrelated deliveries could then get the same key.
+    Raises InvalidEnvelope if a field is missing or the result is invalid. The error does not quote the body.
     """
 
     def required_text(path: str) -> str:
@@ -64,6 +63,7 @@ def text_key_of(template: str, body: Any, option: str) -> str:
         remedy = f"Change the webhook's --{option}, or use --event to take only the events that have this field."
         raise InvalidEnvelope(f"{fault} {remedy}", field=option)
 
+    # Never truncate or clean up the result, because unrelated deliveries could then get the same key.
     if not is_text_key(key := _filled(template, required_text)):
         rule = f"at most {KEY_BYTES_MAX} bytes of UTF-8, without control characters or lone surrogates"
         sentence = (

@@ -40,10 +40,10 @@ class RefusedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """An endpoint of the service that turns signed deliveries into tasks or events in the queue `to`, sent by `name`.
+    """An HTTP endpoint that turns signed requests from another system into tasks or events.
 
-    `Queue.create_webhook` describes the options, and is the only method that returns the `secret`. `refused` lists the
-    deliveries that were refused in the last 3 days, newest first.
+    `to` is their queue, and `name` is their sender. `refused` lists the deliveries that were refused in the last 3
+    days, newest first. `Queue.create_webhook` describes the options, and is the only method that returns the `secret`.
     """
 
     name: str
@@ -116,9 +116,9 @@ def checked_webhook(webhook: Webhook) -> Webhook:
 
 
 def default_secret(kind: str, replaced: Webhook | None) -> str | None:
-    """Return the secret for a webhook that is saved without one: the replaced webhook's secret, or a new one.
+    """Choose a secret for a webhook that is saved without one: keep the existing secret, or generate one.
 
-    Only Stripe can issue Stripe secrets, so a Stripe webhook raises InvalidEnvelope unless it replaces another one.
+    Raises InvalidEnvelope for a new Stripe webhook, because only Stripe can issue its secret.
     """
     if kind == STRIPE and (replaced is None or replaced.kind != STRIPE):
         raise InvalidEnvelope(STRIPE_SECRET, field="secret")
@@ -140,11 +140,9 @@ def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
 
 
 def _checked_dotted_names(names: Sequence[str], option: str) -> tuple[str, ...]:
-    """Validate a list of dotted names, such as `issues.opened`, and return it as a tuple.
-
-    Commas, spaces and wildcards are rejected. Such a name would match nothing, so deliveries would be silently lost.
-    """
+    """Validate a list of dotted names, such as `issues.opened`, and return it as a tuple."""
     checked = checked_names(names, option) if names else ()
+    # A name with a comma, space or wildcard would match nothing, so deliveries would be silently lost.
     if not all(re.fullmatch(r"[^\s,*]+", part) for name in checked for part in name.split(".")):
         rule = "one name each, with dots between its parts, and without commas, spaces or wildcards"
         raise InvalidEnvelope(f"{option} must be {rule}.", field=option)
@@ -175,9 +173,7 @@ def only_fields(value: Any, paths: Sequence[str]) -> Any:
 
 
 def payload_of(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Build the message payload for a webhook delivery.
-
-    The body is nested under its own key, so that the sender cannot inject a `prompt` in place of the operator's.
-    """
+    """Build the message payload for a webhook delivery."""
     body = only_fields(event.body, event.fields)
+    # Nest the body under its own key, so that the sender cannot inject a `prompt` in place of the operator's.
     return {"event": event.name, "body": body} | ({"prompt": webhook.prompt} if webhook.prompt else {})

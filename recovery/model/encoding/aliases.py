@@ -21,7 +21,7 @@ class _Field(NamedTuple):
 
 
 def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
-    """Return whether a type has a field, at any depth, whose serialized name is not accepted during validation."""
+    """Return whether a type has a field, at any depth, that pydantic writes under one name but reads under another."""
     seen = set() if seen is None else seen
     if get_origin(kind) is not None or not isinstance(kind, type):
         return any(has_aliases(argument, seen) for argument in get_args(kind))
@@ -34,9 +34,9 @@ def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
 
 
 def with_input_names(value: Any, kind: Any) -> Any:
-    """Return a copy of a JSON value with its keys renamed to the names that the type `kind` accepts as input.
+    """Return a copy of a JSON value with its keys renamed to the names that pydantic expects for the given type.
 
-    If the value already has an accepted key for a field, that key takes precedence.
+    If a field is already present under an expected name, that entry is used.
     """
     origin = get_origin(kind)
     arguments = get_args(kind)
@@ -77,16 +77,14 @@ def _renamed(value: Any, kind: type) -> Any:
 
 
 def _match_score(value: Any, kind: Any) -> int:
-    """Score how well a JSON value matches one member type of a union. A higher score is a better match.
-
-    The score counts the type's fields that are present in the value, and the `Literal` fields whose values match.
-    """
+    """Score how well a JSON value matches one member type of a union. A higher score is a better match."""
     origin = get_origin(kind)
     if origin is Annotated:
         return _match_score(value, get_args(kind)[0])
     if origin is not None or not isinstance(value, dict) or not isinstance(kind, type):
         return int(origin is not None)
     present = [field for field in _fields(kind) if field.output_name in value]
+    # Count the type's fields that are present in the value, and the `Literal` fields whose values match.
     return 2 * len(present) + sum(2 * (value[field.output_name] in get_args(field.annotation)) for field in present)
 
 

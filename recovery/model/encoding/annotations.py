@@ -37,8 +37,10 @@ _SCALARS: Final[dict[Any, tuple[type, ...]]] = {
 class MismatchError(Exception):
     """Raised when a value does not match its type annotation.
 
-    `fields` names the invalid fields, and is safe to log. `details` is not, because it can quote the value. `location`
-    is the path of indexes and keys to the first invalid part, and `rule` is pydantic's error type for that part.
+    - `fields`: the names of the invalid fields. It is safe to log.
+    - `details`: the full explanation. It may quote the value, so it must not be logged.
+    - `location`: the indexes and keys that lead to the first invalid part.
+    - `rule`: pydantic's error type for that part.
     """
 
     is_unknown_part = False
@@ -96,7 +98,7 @@ class Reader:
 
 
 def serialize_by_class(value: Any) -> Any:
-    """Serialize a value with pydantic, based on its class. Return it unchanged if it would not survive a round trip."""
+    """Serialize a value with pydantic. Return it unchanged if the result could not be parsed back to an equal value."""
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]
         plain = value if reader is None else reader.dump(value)
@@ -106,7 +108,7 @@ def serialize_by_class(value: Any) -> Any:
 
 
 def lost_field(model: Any, plain: Any) -> str | None:
-    """Describe the part of a model that would not survive a JSON round trip, or return None if all of it would.
+    """Name the part of a model that changes when it is written to JSON and read back, or return None if none does.
 
     The result is a phrase for an error message, such as `its field price`.
     """
@@ -129,25 +131,21 @@ def lost_field(model: Any, plain: Any) -> str | None:
 
 @lru_cache(maxsize=1_024)
 def _reader_of(kind: type) -> Reader | None:
-    """Return a cached `Reader` for a class, or None if the class cannot be parsed from JSON.
-
-    A handler cannot use such a class as an annotation, so it receives the value as a dict.
-    """
+    """Return a cached `Reader` for a class, or None if the class cannot be parsed from JSON."""
     try:
         return Reader(kind)
     except Misconfigured:
+        # A handler cannot use this class as an annotation, so it receives the value as a dict.
         return None
 
 
 def evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
-    """Evaluate a single annotation of a function. Raises Misconfigured if it refers to an unknown name.
-
-    Annotations are evaluated one at a time, because the others may use types imported only under `TYPE_CHECKING`.
-    """
+    """Evaluate a single annotation of a function. Raises Misconfigured if it refers to an unknown name."""
     if annotation is inspect.Parameter.empty:
         return Any
     function = inspect.unwrap(getattr(function, "func", function))
     names = getattr(function, "__globals__", None) or vars(inspect.getmodule(function))
+    # Evaluate only this annotation, because the others may use types imported only under `TYPE_CHECKING`.
     try:
         return get_type_hints(SimpleNamespace(__annotations__={"_": annotation}), names, include_extras=True)["_"]
     except (NameError, AttributeError) as error:
@@ -225,7 +223,7 @@ def _is_json_type(kind: Any) -> bool:
 
 
 def _mismatch_location(value: Any, kind: Any) -> tuple[int | str, ...] | None:
-    """Return the path of indexes and keys to the first part of `value` that does not match `kind`, or None."""
+    """Return the indexes and keys that lead to the first wrongly typed part of a value, or None if it is valid."""
     origin = get_origin(kind) or kind
     arguments = get_args(kind)
     if origin is Literal:
@@ -263,17 +261,17 @@ def _new_adapter(annotation: Any) -> Any:
 
 
 def _adapter_with_dates(annotation: Any) -> Any:
-    """Build a pydantic adapter for a type with date fields while freezegun is in use.
+    """Build a pydantic adapter that can handle date fields while freezegun is in use.
 
-    freezegun replaces the classes in the `datetime` module. pydantic then recognizes either the real or the fake
-    classes, and treats the others as arbitrary types. This function replaces the schemas of those types with date
-    schemas. It returns None if the type has no such fields, or is unsupported for another reason.
+    Return None if the type has no affected date fields, or if pydantic does not support it.
     """
     import pydantic
     from pydantic_core import SchemaSerializer, SchemaValidator
 
     replaced = []
 
+    # freezegun replaces the classes in the `datetime` module. pydantic then recognizes either the real or the fake
+    # classes, and treats the others as arbitrary types. Replace the schemas of those types with date schemas.
     def with_dates(schema: Any) -> Any:
         if type(schema) is not dict:
             return list(map(with_dates, schema)) if type(schema) is list else schema

@@ -40,12 +40,12 @@ def task_id(sender: str, message_id: str) -> str:
 
 
 def retry_id(sender: str, task_id_before: str) -> str:
-    """Derive the task id for the retry of the task `task_id_before`."""
+    """Derive the id of the new task that is created when a task is retried."""
     return task_id(sender, RETRY_PREFIX + task_id_before)
 
 
 def retry_message_id(task_id_before: str, message_id: str) -> str:
-    """Build a retry's message id, which contains the id of the retried task and the sender's original message id."""
+    """Build the message id for a retry, from the id of the retried task and the original message id."""
     return f"{RETRY_PREFIX}{task_id_before}:{own_message_id(message_id)}"
 
 
@@ -65,9 +65,9 @@ def reply_id(task_id: str) -> str:
 
 
 def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
-    """Hash a message's content, to distinguish a duplicate from a different message with the same id (clause 2.11).
+    """Hash a message's payload and options (clause 2.11). The payload must already be canonical JSON.
 
-    `payload` must already be canonical JSON. `fields` are the other message fields to include in the hash.
+    The hash distinguishes a duplicate from a different message that has the same id.
     """
     members = {name: canonical_json(value) for name, value in fields.items()} | {"payload": payload}
     text = ",".join(f'"{name}":{members[name]}' for name in sorted(members))
@@ -77,7 +77,7 @@ def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
 def reply_payload(task_id: str, state: str, result: str, **chain: str | None) -> str:
     """Build the payload of a reply as canonical JSON (clauses 7.1 and 7.4).
 
-    `result` is the canonical JSON of the task's result, or of the reason why it has none. `chain` takes the optional
+    The task's result, or its failure reason, must already be canonical JSON. The optional keyword arguments are the
     task ids `retry_of` and `root`.
     """
     others = "".join(f'"{name}":"{chain[name]}",' for name in sorted(chain) if chain[name] is not None)

@@ -15,9 +15,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """The kinds of information that a value can lose in a JSON round trip while still comparing equal.
+    """The kinds of information that a value can lose when it is sent as JSON, although it still compares equal.
 
-    Each member's value is the text of the warning, including the remedy.
+    Each member's value is the warning to show to the user.
     """
 
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
@@ -60,9 +60,9 @@ def first_difference(sent: Any, arrived: Any) -> Change | None:
 
 
 def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
-    """Follow a sequence of indexes, keys and field names into a value, skipping any that do not exist.
+    """Look up a nested value by a sequence of indexes, keys and field names. Return its path as text, and the value.
 
-    Return the path as a string, and the nested value that it leads to.
+    Indexes, keys and names that do not exist are skipped.
     """
     path = ""
     for step in location:
@@ -87,9 +87,9 @@ def field_names(value: Any) -> list[str] | None:
 
 
 def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
-    """Return `(path segment, sent member, received member)` for each member of two containers.
+    """Pair up the members of a sent and a received container, as `(path segment, sent, received)` tuples.
 
-    Return None if the values are not containers of the same kind and shape.
+    Return None if the two values are not containers of the same kind and shape.
     """
     if (names := field_names(sent)) is not None and type(sent) is type(arrived):
         pairs = [(f".{name}", getattr(sent, name, None), getattr(arrived, name, None)) for name in names]
@@ -106,10 +106,8 @@ def _members(sent: Any, arrived: Any) -> list[tuple[str, Any, Any]] | None:
 
 
 def _comparison_key(value: Any) -> Any:
-    """Return a comparison key for a value: the absolute instant for an aware datetime, and otherwise the value.
-
-    During the hour that a DST change repeats or skips, Python treats datetimes in different zones as always unequal.
-    """
+    """Return a key for comparing a value, so that timezone-aware datetimes compare by their absolute time."""
+    # During the hour that a DST change repeats or skips, Python treats datetimes in different zones as always unequal.
     return (_EPOCH, value - _EPOCH) if _is_aware(value) else value
 
 

@@ -24,20 +24,18 @@ from recovery.model.messages import Envelope, Message
 
 
 def is_model(value: object) -> bool:
-    """Return whether a value is an instance of a pydantic model or a dataclass, other than `Message` or `Envelope`.
-
-    Those two are excluded so that returning one from a handler raises an error. The author meant to send the message,
-    and would not notice if it were stored as the result instead.
-    """
+    """Return whether a value is an instance of a pydantic model or a dataclass, other than `Message` or `Envelope`."""
     kind = type(value)
+    # Returning a message from a handler must raise an error. The author meant to send it, and would not notice if it
+    # were stored as the result instead.
     return hasattr(kind, "__pydantic_serializer__") or (is_dataclass(kind) and kind not in (Envelope, Message))
 
 
 class Conversion:
     """Converts the pydantic models and dataclasses inside a value to plain JSON values.
 
-    Parts that cannot be converted, or that exceed the size or depth limit, are left unchanged for later validation to
-    reject. With `must_arrive`, a model that would not survive the round trip raises InvalidEnvelope.
+    Parts that are unsupported or too large are left unchanged, and later validation rejects them. With
+    `must_arrive=True`, InvalidEnvelope is raised if a model cannot be restored exactly from its JSON.
     """
 
     def __init__(self, field: str, values_max: int, *, must_arrive: bool = False) -> None:
@@ -46,7 +44,7 @@ class Conversion:
         self._values_left = values_max
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
-        """Return a converted copy of `value`, descending at most `levels` levels."""
+        """Return a copy of a value with its models converted to JSON values, down to the given depth."""
         plain = self._converted(value, levels, in_dataclass)
         if self._must_arrive and not in_dataclass and plain is not value and is_model(value):
             self._check_round_trip(value, plain)
@@ -84,10 +82,7 @@ class Conversion:
         return _json_form(value)
 
     def _load_rows(self, value: Any, seen: set[int]) -> None:
-        """Load the expired attributes of all SQLAlchemy rows inside a model.
-
-        Otherwise pydantic would silently omit the attributes that a commit has expired.
-        """
+        """Reload the expired attributes of all SQLAlchemy rows inside a model, so that pydantic does not omit them."""
         if id(value) in seen:
             return
         if (names := field_names(value)) is not None:
@@ -116,10 +111,8 @@ class Conversion:
             ) from error
 
     def _dumped(self, model: Any) -> Any:
-        """Serialize a pydantic model to a JSON value that the model can parse again.
-
-        pydantic's own warnings and error messages are suppressed, because they would quote values.
-        """
+        """Serialize a pydantic model to a JSON value that the model can parse again."""
+        # Suppress pydantic's own warnings and error messages, because they would quote values.
         try:
             return model.__pydantic_serializer__.to_python(
                 model, mode="json", by_alias=True, round_trip=True, warnings=False
@@ -130,9 +123,9 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """A conversion that also handles other collections, non-string keys and subclasses of the JSON types.
+    """A JSON conversion that also accepts other collections, non-string keys, and subclasses of str, int or float.
 
-    Their original types are lost, unless the reader has an annotation to restore them.
+    The original types are lost, unless the receiving function has type annotations that restore them.
     """
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:

@@ -57,10 +57,7 @@ def _escape_match(match: re.Match[str]) -> str:
 
 
 def _is_needed_by_script(match: re.Match[str]) -> bool:
-    """Return whether the matched invisible characters are a legitimate part of the surrounding script.
-
-    Between ASCII characters, they only serve to make different strings look the same.
-    """
+    """Return whether a run of invisible characters is needed by the surrounding writing system, such as Arabic."""
     text = match.string
     (start, end) = match.span()
     if end - start > _INVISIBLE_RUN_MAX:
@@ -68,4 +65,5 @@ def _is_needed_by_script(match: re.Match[str]) -> bool:
     if re.search(f"[{_DIRECTION_MARKS}]", match[0]):
         around = text[max(0, start - _NEIGHBOURS) : end + _NEIGHBOURS]
         return any(letter.isalpha() and unicodedata.bidirectional(letter) in ("R", "AL") for letter in around)
+    # Between ASCII characters, invisible ones only serve to make different strings look the same.
     return not (text[max(0, start - 1) : start] + text[end : end + 1]).isascii()

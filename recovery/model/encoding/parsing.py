@@ -13,8 +13,7 @@ from recovery.model.validation import JSON_DEPTH_MAX
 def parsed_json(text: str | bytes, field: str, remedy: str = "") -> Any:
     """Parse a JSON text, and return its value. Raises InvalidEnvelope.
 
-    If the syntax is invalid, `remedy` is appended to the error message. If the text only exceeds a limit, the error's
-    `limit` attribute is set.
+    If the text is too deeply nested or has a huge number, the error's `limit` attribute is set.
     """
     text = text.removeprefix("\ufeff") if isinstance(text, str) else text
     try:

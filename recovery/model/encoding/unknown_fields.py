@@ -11,7 +11,7 @@ from recovery.model.validation import is_text_key
 
 
 def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the fields of `plain` that are missing from `value`, which was parsed from it.
+    """Yield the fields of a JSON value that were dropped when it was parsed into an object.
 
     Each item has the field's name, its JSON value, and the object that lacks it.
     """
@@ -36,7 +36,7 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def is_field_name(key: object) -> bool:
-    """Return whether a payload key looks like an identifier from source code, not user data, and so is safe to log."""
+    """Return whether a payload key looks like a Python identifier and not like user data. Such a key is safe to log."""
     return isinstance(key, str) and key.isidentifier() and is_text_key(key)
 
 

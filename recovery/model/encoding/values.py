@@ -1,8 +1,7 @@
-"""Convert the arguments and return values of functions to JSON values (clauses 4.20 and 5.11).
+"""Convert the arguments and return values of task functions to JSON values (clauses 4.20 and 5.11).
 
-A value is first converted like a dataclass field. If that does not give valid JSON, pydantic serializes it according to
-its annotation. An argument must survive the round trip unchanged. A result need not, because it is never parsed back
-into its type. Error messages name types and paths, but never quote values.
+An argument is accepted only if the worker can restore an equal value from its JSON. Return values have no such check,
+because they are never parsed back. Error messages never quote values.
 """
 
 from __future__ import annotations
@@ -23,9 +22,10 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 def plain_argument(value: Any, reader: Reader, name: str, function_name: str) -> tuple[Any, list[Change]]:
     """Convert an argument to a JSON value. Raises InvalidEnvelope unless the worker would get back an equal value.
 
-    Also return the changes that do not affect equality, such as a lost time zone, so that the caller can warn of them.
+    Also return a list of minor losses, such as a dropped time zone, so that the caller can warn about them.
     """
     subject = f"The argument {name} of {function_name}"
+    # Convert the value like a dataclass field. If that is not valid JSON, pydantic serializes it by its annotation.
     plain = _convert_like_field(value, name)
     if (refusal := _json_refusal(plain, subject)) and _json_refusal(plain := reader.dump(value), subject):
         raise _unserializable_error(value, name, subject, refusal)
@@ -41,11 +41,7 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
 
 
 def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
-    """Return whether an argument that does not match its annotation can be sent unconverted.
-
-    It must be plain JSON, and must not be rejected merely for unknown fields or enum members, because a worker would
-    postpone such a task.
-    """
+    """Return whether an argument can be sent as plain JSON although it does not match its type annotation."""
     try:
         plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))
         if first_difference(value, plain) is not None:
@@ -54,6 +50,7 @@ def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
     except InvalidEnvelope:
         return False
     except MismatchError as mismatch:
+        # A worker would postpone a task whose only errors are unknown fields or enum members.
         return not mismatch.is_unknown_part
     return True
 
@@ -88,14 +85,12 @@ def _json_refusal(value: Any, subject: str) -> InvalidEnvelope | None:
 
 
 def _unserializable_error(value: Any, name: str, subject: str, first: InvalidEnvelope) -> InvalidEnvelope:
-    """Build the error for an argument that cannot be converted to JSON.
-
-    The error names the part that cannot be serialized at all. If there is none, it suggests an exact type annotation.
-    """
+    """Build the error for an argument that cannot be converted to JSON."""
     try:
         refusal = _json_refusal(LooseConversion(subject, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX), subject)
     except InvalidEnvelope as error:
         refusal = error
+    # Name the part that cannot be serialized at all. If there is none, suggest an exact type annotation.
     if refusal is None:
         return InvalidEnvelope(f"{first} Annotate the parameter with its exact type, or convert the value.", field=name)
     return InvalidEnvelope(str(refusal), field=name, limit=refusal.limit)

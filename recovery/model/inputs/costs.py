@@ -1,4 +1,4 @@
-"""Validate and format run costs and request budgets. All amounts are in US dollars."""
+"""Validate and format the costs and budgets of tasks. All amounts are in US dollars."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ Without rounding, ten costs of 0.1 would add up to slightly less than a budget o
 
 @dataclass(frozen=True, slots=True)
 class RunCost:
-    """The cost of one run so far. `usd` is None if the cost is unknown. `run` identifies the run within its request."""
+    """The cost so far of one run of a handler or an agent.
+
+    `usd` is None if the cost is unknown. `run` is the id of the run.
+    """
 
     claim: Claim
     run: str
@@ -32,9 +35,10 @@ class RunCost:
 
 @dataclass(frozen=True, slots=True)
 class RequestCost:
-    """The total cost of all runs of a request. `usd` is None if no run has reported a cost.
+    """The total cost of a request, which is a task together with all its descendants.
 
-    `unknown_runs` is the number of agent runs that reported no cost. They count toward neither `usd` nor the budget.
+    `usd` is None if no cost was reported. `unknown_runs` counts the agent runs that reported no cost. They do not count
+    against the budget.
     """
 
     usd: float | None = None
@@ -43,11 +47,11 @@ class RequestCost:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the request has a budget, and has used it up."""
+        """Whether a budget is set, and the cost has reached it."""
         return self.budget_usd is not None and (self.usd or 0.0) >= self.budget_usd
 
     def spent_reason(self) -> str:
-        """Return the failure reason for a task whose request has spent its budget."""
+        """Return the failure reason for a task whose budget is used up."""
         cost = dollars(self.usd or 0.0)
         budget = dollars(self.budget_usd or 0.0)
         return f"budget spent: the request has cost {cost}, and its budget is {budget}"
@@ -78,7 +82,7 @@ BUDGET: Final = Rule(partial(checked_usd, low=BUDGET_USD_MIN), COST.schema | {"m
 
 
 def run_of_handler(task_id: str, first_fence: int) -> str:
-    """Return the run id under which a Python handler's costs are recorded."""
+    """Return the id under which the costs of one run of a Python handler are recorded."""
     return f"{task_id}:{first_fence}"
 
 

@@ -124,12 +124,10 @@ class NewMessage(Options):
         return not (self.has_generated_id or self.message_id.startswith(RESERVED_PREFIX))
 
     def place(self) -> dict[str, int | None]:
-        """Return the row numbers of the task's parent and root (clause 6.1).
-
-        A retry has the same parent as the task that it retries.
-        """
+        """Return the row numbers of the new task's parent and root tasks (clause 6.1)."""
         if self.parent is None:
             return {"parent": None, "root": None}
+        # A retry has the same parent as the task that it retries.
         parent = self.parent.parent if self.is_retry else self.parent.number
         return {"parent": parent, "root": self.parent.root or self.parent.number}
 
@@ -245,10 +243,7 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
 
 
 def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
-    """Return a copy of the message as a child of `parent`.
-
-    The original is not modified, so this can be called again if the transaction is retried.
-    """
+    """Return a copy of the message that is a child of the given task. The original is not modified."""
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
     child.carried = message.carried or parent.carried
@@ -261,7 +256,7 @@ def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
 
 
 def check_no_budget(child: NewMessage) -> None:
-    """Raise InvalidEnvelope if a child message sets `budget_usd`. Only a request's first message may have a budget."""
+    """Raise InvalidEnvelope if the message for a child task sets `budget_usd`. Only a root task may have a budget."""
     if child.budget_usd is not None:
         raise InvalidEnvelope(
             "A budget covers a whole request, so only its first message can have one. Leave out budget_usd.",

@@ -37,7 +37,7 @@ class ApprovalRequirement:
 class Decision:
     """The result of checking whether a claimed task is approved to run.
 
-    If `approval` is None, the task must not run: its claim has ended, and `state` is the task's new state.
+    If `approval` is None, the task must not run and the claim has ended. `state` is then the task's new state.
     """
 
     state: str
@@ -56,10 +56,8 @@ def check_approval_options(person: object, valid_seconds: object) -> None:
 
 
 def question_place(task_id: str, fence: int) -> str:
-    """Return the suffix of an approval question's message id.
-
-    The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
-    """
+    """Return the suffix for the message id of an approval request."""
+    # The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
     return f"{task_id}:approval-{fence}:0"
 
 

@@ -1,4 +1,4 @@
-"""Name the function of a `once` step and hash its arguments, so that a replay can compare it with the stored step."""
+"""Identify a `once` step by its function name and argument hash, so that a replay can recognize the step."""
 
 from __future__ import annotations
 
@@ -32,11 +32,9 @@ def function_name(function: object) -> str:
 
 
 def hash_arguments(call: partial[Any]) -> str:
-    """Return a hash of the arguments in `call`. Compute it before running the function, which may mutate them.
+    """Return a hash of a function call's arguments. Compute it before the call, which may mutate them.
 
-    If the arguments include SQLAlchemy rows, a second hash is added that identifies the rows by primary key. It is
-    inserted between the first hash and its `INCOMPLETE` suffix, because earlier releases read only the start and the
-    end of the string.
+    If the arguments include SQLAlchemy rows, the result also contains a second hash that uses their primary keys.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -49,6 +47,8 @@ def hash_arguments(call: partial[Any]) -> str:
     if not has_rows:
         return first
     second = _hashed(by_identity, is_complete=None not in by_identity.values())
+    # The second hash goes between the first hash and its `INCOMPLETE` suffix, because earlier releases read only the
+    # start and the end of the string.
     return f"{first[:HASH_CHARACTERS]}{HASH_DELIMITER}{second}{HASH_DELIMITER}{first[HASH_CHARACTERS:]}"
 
 
@@ -59,12 +59,10 @@ def hashes_in(arguments: str) -> list[str]:
 
 
 def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
-    """Return the pair of argument hashes to use when comparing a stored step with the current one.
-
-    These are the hashes by primary key if both steps have one, and otherwise the hashes by value.
-    """
+    """Choose which argument hashes to compare for a stored step and the current step, and return them as a pair."""
     if stored is None:
         return None, hashes_in(current)[0]
+    # Use the hashes by primary key if both steps have one, and otherwise the hashes by value.
     return list(zip(hashes_in(stored), hashes_in(current), strict=False))[-1]
 
 
@@ -83,9 +81,9 @@ def is_complete(arguments: str | None) -> bool:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CallTarget:
-    """Identifies the function that a `once` step calls and the objects that it may act on, within a single run.
+    """The function that a `once` step calls, and the objects that the function may act on.
 
-    It is used to detect two steps that have equal argument hashes, but may act on different things.
+    It helps to distinguish two steps whose argument hashes are equal. It is valid only during one run of the handler.
     """
 
     code: object
@@ -93,24 +91,22 @@ class CallTarget:
 
     @classmethod
     def of(cls, call: partial[Any]) -> CallTarget:
-        """Return the subject of a function call.
-
-        A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even an
-        identical argument may have been mutated between the calls.
-        """
+        """Identify the function of a call, and the objects that the call may act on."""
         function = inspect.unwrap(call.func) if inspect.isfunction(call.func) else call.func
         code = getattr(function, "__code__", None)
+        # A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even
+        # an identical argument may have been mutated between the calls.
         return cls(
             id(code) if code else None, [object()] if call.args or call.keywords else _implicit_inputs(call.func)
         )
 
     def may_differ_from(self, other: CallTarget) -> bool:
-        """Return whether this step and another step with the same function may act on different objects."""
+        """Return whether two calls of the same function may act on different objects."""
         return list(map(id, self.objects)) != list(map(id, other.objects))
 
 
 def as_json(value: object, field: str) -> Any:
-    """Convert the models, dates, UUIDs, sets and tuples in a value to JSON values, as for a dataclass field."""
+    """Convert the models, dates, UUIDs, sets and tuples in a value to JSON values."""
     return Conversion(field, JSON_VALUES_MAX).plain(value, JSON_DEPTH_MAX, in_dataclass=True)
 
 

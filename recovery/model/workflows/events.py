@@ -1,7 +1,7 @@
 """Encode events, and the `wait_for` steps that wait for them (section 18 of the contract).
 
-An event is stored as a task that is done as soon as it is received. A wait is stored as a call that no worker claims,
-and that finishes when a matching event arrives.
+An event is stored as a task that is done from the start. A `wait_for` step is stored as a child task that no worker
+claims. That child task finishes when a matching event arrives.
 """
 
 from __future__ import annotations
@@ -36,10 +36,7 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 
 def wait_content(payload: dict[str, Any]) -> str:
-    """Return the string by which a replay matches a `wait_for` step with the stored one.
-
-    It has the form `PAYLOAD_HASH:TARGET`, as for a call. The target lists the event names.
-    """
+    """Return the string that identifies a `wait_for` step during a replay: its payload hash and event names."""
     target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 
@@ -54,7 +51,7 @@ def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
 
 
 def arrival(name: str, payload: str) -> str:
-    """Return the result of a `wait_for` step as canonical JSON. `payload` must already be canonical JSON."""
+    """Build the JSON result of a `wait_for` step from the event's name and its canonical JSON payload."""
     return f'{{"name":{canonical.canonical_json(name)},"payload":{payload}}}'
 
 

@@ -43,7 +43,7 @@ def check_number(number: int, settings: Limits) -> None:
 
 
 def check_call_count(number: int, count: int, calls_max: int, settings: Limits) -> None:
-    """Raise StepRefused if a step's calls would take its request over the `chain_tasks_max` limit on tasks."""
+    """Raise StepRefused if a step's child tasks would make the workflow exceed the `chain_tasks_max` limit."""
     if count > calls_max:
         limit = settings.chain_tasks_max
         raise limit_reached(
@@ -52,7 +52,7 @@ def check_call_count(number: int, count: int, calls_max: int, settings: Limits) 
 
 
 def call_step(task_id: str, number: int, messages: Sequence[Message], settings: Limits) -> NewStep:
-    """Build a step that calls one or more other tasks."""
+    """Build a workflow step that starts one or more child tasks and waits for their results."""
     if not 1 <= len(messages) <= BATCH_MAX:
         raise InvalidEnvelope(f"messages must have 1 to {BATCH_MAX} items.", field="messages", limit=BATCH_MAX)
     # Check the count first, because encoding too many messages could exhaust the memory.
@@ -73,7 +73,7 @@ def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> N
 
 
 def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
-    """Encode a question or an event wait. Its ids are derived from `place`, which has the form `TASK:STEP:ITEM`."""
+    """Encode the message for a question or a `wait_for` step, with ids derived from the step's position."""
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
 
@@ -88,8 +88,9 @@ def question_message(person: object, question: object, choices: object, expires_
 def wait_step(
     task_id: str, number: int, payload: dict[str, Any], expires_in: Duration | None, limits: Limits
 ) -> NewStep:
-    """Build a step that waits for an event. Its queue is a placeholder, replaced by the task's queue when stored."""
+    """Build a workflow step that waits for an event."""
     title = as_title(f"wait for {' or '.join(payload[AWAITED_KEY])} from {payload['sender']}")
+    # The queue is a placeholder. It is replaced by the task's queue when the step is stored.
     message = Message(DEFAULT_QUEUE, payload, expires_in=expires_in, title=title)
     return NewStep(number, StepKind.WAIT, [question_at(f"{task_id}:{number}:0", message, limits)])
 
@@ -134,5 +135,5 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
 
 
 def with_step_ids(call: NewMessage, place: str) -> NewMessage:
-    """Return a copy of a call whose message id and task id are derived from `place`, such as `TASK:STEP:ITEM`."""
+    """Return a copy of a child task's message, with ids derived from a position such as `TASK:STEP:ITEM`."""
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

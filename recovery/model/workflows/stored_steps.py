@@ -39,11 +39,11 @@ class Mismatch(Exception):
 
 @dataclass(eq=False)
 class WantedStep:
-    """A step that a handler requests, before it is matched with the stored steps.
+    """A workflow step that a handler requests, before it is matched with the stored steps.
 
-    If no stored step matches, `build(task_id, number)` validates and encodes it as a new step. `targets` are the
-    queues, the person or the function that the step addresses. If `may_change` is True, a named step matches the stored
-    step of that name even if their payloads or arguments differ.
+    - `build`: a callback that encodes it as a new step, if no stored step matches.
+    - `targets`: the queues that it calls, the person that it asks, or the function that it runs.
+    - `may_change`: if True, it matches a stored step by name even if the payloads or arguments differ.
     """
 
     kind: StepKind
@@ -59,10 +59,8 @@ class WantedStep:
 
     @cached_property
     def contents(self) -> list[str]:
-        """The content strings by which this step is compared with a stored step.
-
-        They are computed lazily, once a stored step has the same targets, because encoding takes time and memory.
-        """
+        """The strings, such as payload hashes, by which this step is compared with a stored step."""
+        # This is computed lazily, because encoding takes time and memory.
         return self.read_contents()
 
     def has_targets_of(self, items: Items) -> bool:
@@ -70,7 +68,10 @@ class WantedStep:
         return items[0].kind == self.kind and [item.target for item in items] == list(self.targets)
 
     def has_content_of(self, items: Items) -> bool:
-        """Return whether a stored step has the same kind, targets and payloads. `once` arguments are not compared."""
+        """Return whether a stored step has the same kind, targets and payloads as this step.
+
+        The arguments of a `once` step are not compared.
+        """
         return self.has_targets_of(items) and [item.content for item in items] == self.contents
 
     def has_other_arguments(self, items: Items) -> bool:
@@ -79,9 +80,9 @@ class WantedStep:
 
 
 class StoredSteps:
-    """Tracks which of a task's stored steps the current run has reached.
+    """Tracks which stored steps a workflow's handler has reached while it is replayed.
 
-    `notes` collects observations about the steps, such as differences between this run and the stored steps.
+    `notes` collects observations, such as differences between the requested and the stored steps.
     """
 
     def __init__(self, items: Iterable[StepItem]) -> None:
@@ -103,7 +104,7 @@ class StoredSteps:
         self.notes: list[StepNote] = []
 
     def reach(self, wanted: WantedStep, *, is_cleanup: bool = False) -> Items:
-        """Find the stored step that matches `wanted`, mark it as reached, and return its items.
+        """Find the stored step that matches a requested step, mark it as reached, and return its items.
 
         Return an empty list if the step is new. Raises Mismatch if it conflicts with the stored steps.
         """
@@ -119,7 +120,7 @@ class StoredSteps:
         return items
 
     def reach_end(self) -> None:
-        """Record notes for the stored steps and cleanups that the handler skipped. Call this after it returns."""
+        """Record which stored steps and cleanup steps the handler skipped. Call this after the handler returns."""
         self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
         self._note_skipped_cleanups()
@@ -130,9 +131,9 @@ class StoredSteps:
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
     def _note_if_incomparable(self, wanted: WantedStep, subject: CallTarget, items: Items) -> None:
-        """Record a note if this `once` step can be distinguished from an earlier one only by their order.
+        """Record a warning if a replay could confuse this `once` step with an earlier one.
 
-        A replay could then give one step the other's result.
+        This happens when the two steps can be distinguished only by their order.
         """
         function = (wanted.targets[0], subject.code)
         arguments = wanted.arguments or ""
@@ -153,14 +154,16 @@ class StoredSteps:
         return items
 
     def unreached(self) -> list[int]:
-        """Return the numbers of the unnamed stored steps that this run has not reached yet.
-
-        Named steps are excluded, because a handler is allowed to drop them.
-        """
+        """Return the numbers of the unnamed stored steps that the handler has not reached yet."""
+        # Named steps are excluded, because a handler is allowed to drop them.
         return [number for number in self._ahead if self._name_of(number) is None]
 
     def ahead(self) -> list[int]:
-        """Return the numbers of the stored steps that this run has not reached, except those kept by a retry."""
+        """Return the numbers of the stored steps that the handler has not reached yet.
+
+        Steps that were kept from before a retry are excluded.
+        """
+        # Negative numbers belong to steps that were kept from before a retry.
         return [number for number in self._ahead if number > 0]
 
     def _name_of(self, number: int) -> str | None:
@@ -180,10 +183,8 @@ class StoredSteps:
         return number
 
     def _find_renamed(self, wanted: WantedStep) -> int | None:
-        """Return the number of a named stored step that matches an unnamed request, or None.
-
-        This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
-        """
+        """Find a step that was stored with a name but is now requested without one. Return its number, or None."""
+        # This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
         if self._used_names or not self._by_name:
             return None
         for number, items in self._ahead.items():
@@ -211,9 +212,9 @@ class StoredSteps:
         return number
 
     def _adopt(self, wanted: WantedStep, name: str) -> int | None:
-        """Match a step whose name is not stored yet with the next unnamed stored step, which then gets the name.
+        """Match a newly named step with the next unnamed stored step, and give the stored step that name.
 
-        Return that step's number, or None if the step is new. Raises Mismatch if the two steps differ.
+        Return the stored step's number, or None if the requested step is new. Raises Mismatch if the two steps differ.
         """
         if (number := next(iter(self._unnamed), None)) is None:
             if (kept := self._find_kept(wanted)) is None:
@@ -233,19 +234,18 @@ class StoredSteps:
         return number
 
     def _note_if_renamed(self, wanted: WantedStep) -> None:
-        """Record a note if a new named step has the same content as an unreached step with another name.
-
-        If the step was renamed, its side effect is repeated. It may also be a separate step, so the run continues.
-        """
+        """Record a warning if a new step looks like a stored step that was renamed."""
         if wanted.kind is StepKind.SLEEP:
             return
         for number, items in self._ahead.items():
             if items[0].name and wanted.has_content_of(items) and not wanted.has_other_arguments(items):
+                # If the step was renamed, its side effect is repeated. It may also be a separate step, so the run
+                # continues.
                 self.notes.append(StepNote(number, Note.RENAMED))
                 return
 
     def _find_kept(self, wanted: WantedStep) -> int | None:
-        """Return the number of the first unnamed step that a retry kept and that matches `wanted`, or None."""
+        """Find a matching unnamed step among those kept from before a retry. Return its number, or None."""
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
                 continue
