@@ -21,10 +21,9 @@ def explain(
 
 
 def with_former_check(words: list[str], flag: str) -> list[str]:
-    """Return the command-line arguments, with `--check` replaced by `flag` if no command follows it.
+    """Rewrite a bare `--check` in the command-line arguments to the option that now has its old meaning.
 
-    In earlier releases, `recovery work --check` only validated the options. Now `--check` takes a command, and `flag`
-    is the option that has the old meaning.
+    In earlier releases, `recovery work --check` only validated the options. Now `--check` takes a command.
     """
     end = words.index("--") if "--" in words else len(words)
     if "--check" not in words[:end]:

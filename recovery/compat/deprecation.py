@@ -29,12 +29,12 @@ def warn(old: str, remedy: str) -> None:
 
 
 def deprecated(remedy: str) -> Callable[[F], F]:
-    """Return a decorator that makes a method emit a DeprecationWarning, with `remedy` as advice, on each call."""
+    """Return a decorator that makes a method emit a DeprecationWarning with the given advice on each call."""
     return lambda method: _with_warning(method, lambda _: warn(f"{method.__name__}()", remedy))
 
 
 def accepts_settle(method: F) -> F:
-    """Decorate a claim method to accept the removed `settle` argument, which is ignored with a DeprecationWarning."""
+    """Decorate a claim method so that it accepts the obsolete `settle` argument, ignores it, and emits a warning."""
 
     @wraps(method)
     def call(*args: Any, settle: bool | None = None, **kwargs: Any) -> Any:  # noqa: ARG001 - it has no effect
@@ -51,7 +51,7 @@ def accepts_settle(method: F) -> F:
 
 
 def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
-    """Wrap a method so that `warn_of_call` is called with the keyword arguments before each call."""
+    """Wrap a method so that a warning callback receives the keyword arguments before each call."""
 
     @wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -64,9 +64,9 @@ def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) 
 
 
 def warns_like(method: Callable[..., Any], coroutine: F) -> F:
-    """Wrap the async version of a method so that it emits the method's deprecation warning, if there is one.
+    """Make an async wrapper emit the same deprecation warning as the synchronous method that it wraps.
 
-    The method itself runs in another thread, where its warning could not point to the caller's line.
+    The synchronous method runs in another thread, where its warning could not point to the caller's line.
     """
     warn_of_call = getattr(method, "deprecation", None)
     if warn_of_call is None:

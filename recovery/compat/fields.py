@@ -31,11 +31,9 @@ def current_dict(record: Any) -> Any:
 
 
 def join_backoff_names(backoff: Any) -> None:
-    """Synchronize a Backoff's `first` and `cap` with their deprecated aliases, `first_seconds` and `cap_seconds`.
-
-    `dataclasses.replace` passes both a field and its alias. The previous values are kept in `_joined`, to detect which
-    of the two was changed.
-    """
+    """Keep a Backoff's `first` and `cap` equal to their deprecated aliases, `first_seconds` and `cap_seconds`."""
+    # `dataclasses.replace` passes both a field and its alias. The previous values are kept in `_joined`, to detect
+    # which of the two was changed.
     for name, before in zip(("first", "cap"), backoff._joined or (None, None), strict=True):
         former = getattr(backoff, f"{name}_seconds")
         if former is not None and former != before:

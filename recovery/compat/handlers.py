@@ -11,7 +11,7 @@ from recovery.model.encoding.annotations import signature_of
 
 
 def current_handler(handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Adapt a deprecated form of handler, and return any other handler unchanged.
+    """Convert a handler written for an earlier release to the current form. Other handlers are returned unchanged.
 
     A callable class is instantiated. A function whose first parameter is `claim` is wrapped to take `(payload, claim)`.
     """

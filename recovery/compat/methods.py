@@ -46,7 +46,7 @@ class FormerQuiet:
 
 
 class FormerMethods(FormerRun, FormerQuiet):
-    """A mixin that adds the deprecated queue methods to `Methods`. Each method runs in one transaction."""
+    """A mixin that adds the deprecated methods to the queue classes. Each method runs in one transaction."""
 
     @deprecated("Use finish() and claim(), or finish_batch() and claim_batch().")
     def finish_and_claim(

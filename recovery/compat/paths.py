@@ -214,7 +214,7 @@ def install() -> None:
 
 
 def _getter_of_moved_names(path: str, new_home: str) -> Callable[[str], Any]:
-    """Return the `__getattr__` for the module at `path`, which looks up missing names in `new_home`."""
+    """Return a module-level `__getattr__` function that looks up moved names in their new module."""
     is_package = hasattr(import_module(path), "__path__")
 
     def attribute(name: str) -> Any:
@@ -226,9 +226,9 @@ def _getter_of_moved_names(path: str, new_home: str) -> Callable[[str], Any]:
 
 
 def moved_module(name: str) -> ModuleType:
-    """Return a moved module for an attribute access such as `recovery.states`, or raise AttributeError.
+    """Return a module that has moved, so that an old attribute access such as `recovery.states` still works.
 
-    In earlier releases, `import recovery` made these modules available as attributes of the package.
+    Raises AttributeError if the name is not a moved module.
     """
     if f"recovery.{name}" not in MOVED:
         raise AttributeError(f"module 'recovery' has no attribute {name!r}")

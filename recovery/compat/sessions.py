@@ -1,6 +1,6 @@
 """The deprecated `queue.session()` of the first release (905cba8).
 
-The queue now has the session's methods itself, and takes a connection from its pool for each call.
+Programs now call the same methods directly on the queue, which takes a pooled connection for each call.
 """
 
 from __future__ import annotations

@@ -10,10 +10,9 @@ from recovery.compat.deprecation import deprecated, warn
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """The transaction type that is passed to the deprecated `run` method.
+    """The transaction type that is passed to the deprecated `queue.run()` method.
 
-    `write` is true if the transaction writes. `repeat` is true if it may be retried when the outcome of its COMMIT is
-    unknown.
+    It specifies whether the transaction writes, and whether it may be retried after a COMMIT with an unknown outcome.
     """
 
     write: bool

@@ -1,7 +1,7 @@
 """Converts HTTP requests and responses for clients and services of earlier releases.
 
-Release 2c0ea14 uses protocol 1. Its client fails on an unknown field, and its service silently ignores one. This module
-therefore lists that release's routes and fields, so that the newer side can restrict itself to them.
+Version 1 of the protocol (release 2c0ea14) cannot handle unknown fields: its client fails, and its service ignores
+them. This module lists the routes and fields of that version, so that newer code can send only those.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def is_v1_client(headers: Mapping[str, str]) -> bool:
 
 
 def trim_to_shape(value: Any, shape: Shape | None) -> Any:
-    """Return a copy of a JSON object, or of a list of objects, with only the fields that are in `shape`."""
+    """Return a copy of a JSON object, or of a list of objects, with only the given fields."""
     if shape is None or value is None:
         return value
     if isinstance(value, list):
@@ -79,7 +79,7 @@ def trim_to_shape(value: Any, shape: Shape | None) -> Any:
 
 
 def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str | None:
-    """Return the route or the first field of a request that a protocol 1 service does not support, or None."""
+    """Return the first route or field in a request that is too new for a protocol 1 service, or None."""
     for route, (accepted, _) in V1_ROUTES.items():
         if re.fullmatch(re.sub(r"{\w+}", "[^/]+", route), f"{method} {path}"):
             return next((name for name in names if name not in accepted.split()), None)
@@ -101,7 +101,7 @@ def without_traces(body: Any) -> Any:
 
 
 def without_carried(body: Any) -> Any:
-    """Return a request body without its `carried` fields, for a service of release 0.4.0 or older.
+    """Remove the propagated context values (`carried` fields) from a request, for a service of release 0.4.0 or older.
 
     The App adds these fields automatically, so they must not make a call fail.
     """
@@ -114,9 +114,9 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Adapt a task update for a service of release 0.2.0 (97fd088), which does not record cleanup steps.
+    """Adapt a task update for an HTTP service of release 0.2.0 (97fd088), which does not record cleanup steps.
 
-    Step notes of a kind that this release does not support are replaced with the closest supported kind, or dropped.
+    Step annotations that the old service does not support are replaced with the closest supported kind, or dropped.
     """
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
     notes = update.notes and [
@@ -128,7 +128,7 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Adapt a task update for a service of release 688dd75, which supports neither step arguments nor step notes."""
+    """Adapt a task update for a service of release 688dd75, by removing the step arguments and annotations."""
     # If the handler wrapped the failure in its own error, omit the failed step: the service would delete the steps
     # after it.
     failed_step = None if update.is_wrapped else update.failed_step

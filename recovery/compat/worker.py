@@ -1,7 +1,4 @@
-"""Methods and attributes that `Worker` and `Loop` exposed up to release 688dd75, kept for backward compatibility.
-
-They were public only because the worker's own components called them.
-"""
+"""Methods and attributes that `Worker` and `Loop` exposed up to release 688dd75, kept for backward compatibility."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ T = TypeVar("T")
 
 
 class _StateAttribute(Generic[T]):
-    """A descriptor that forwards a worker's attribute to the attribute of the same name on its `execution_state`."""
+    """A descriptor that forwards a deprecated `Worker` attribute to the worker's `execution_state` object."""
 
     def __set_name__(self, _: type, name: str) -> None:
         self._name = name
@@ -35,13 +32,13 @@ class FormerLoopMethods:
         self.connection_restored()
 
     def note(self) -> None:
-        """Do nothing. In a worker this method sends a heartbeat, but a plain loop has none."""
+        """Do nothing. This deprecated method sends a heartbeat in a worker, but other loops have no heartbeat."""
 
 
 class FormerWorkerMethods:
     """A mixin that adds the methods and attributes of earlier releases to `Worker`.
 
-    The worker itself does not call these methods, except for `may_claim` and `has_open` if a subclass overrides them.
+    Subclasses can still override `may_claim` and `has_open`. The worker never calls the other methods.
     """
 
     execution_state: Any

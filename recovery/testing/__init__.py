@@ -1,11 +1,11 @@
 """Tools for testing programs that use the queue.
 
-`run_claimable` runs your handlers, and `run_request` runs a whole request with its calls and answers.
-`recovery.testing.fixtures` provides a pytest fixture with a queue for them. `redirect` points the application's own
-queue at a test's database.
-
-`check` compares the results that your processes received with the contents of the tables. The queue and the receiver in
-`recovery.testing.recording` write the history files that it needs.
+- `run_claimable` runs your handlers.
+- `run_request` runs a whole workflow, including its child tasks and questions.
+- `recovery.testing.fixtures` provides a test queue as a pytest fixture.
+- `redirect` points the application's own queue at a test's database.
+- `recovery.testing.recording` records a process's queue operations in a history file.
+- `check` compares those history files with the contents of the tables.
 """
 
 from recovery.testing.checker import RULES, Verdict, check

@@ -1,4 +1,4 @@
-"""Checks a test run against the contract, by comparing the results that processes received with the final tables."""
+"""Checks that a test run kept the queue's guarantees, by comparing its recorded operations with the final tables."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """The number of operations with an unknown outcome that turned out to be stored, and the number that did not."""
+    """Counts how many operations with an unknown outcome turned out to be stored, and how many did not."""
 
     done: int
     not_done: int
@@ -29,7 +29,10 @@ class Resolved:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of `check`: the violations, how unknown outcomes turned out, the skipped checks, and the evidence."""
+    """The result of checking a test run against the queue's guarantees.
+
+    It contains the violations, counts of the operations with unknown outcomes, the skipped checks, and the input data.
+    """
 
     violations: tuple[Violation, ...]
     resolved: Resolved
@@ -38,7 +41,7 @@ class Verdict:
 
 
 def judge(evidence: Evidence) -> list[Violation]:
-    """Return the violations of all rules."""
+    """Apply all of the checker's rules to a recorded test run, and return the violations."""
     return [Violation(name, *finding) for name, rule in RULES.items() for finding in rule(evidence)]
 
 
@@ -51,10 +54,12 @@ def check(
     max_hops: int = MAX_HOPS,
     drained: bool = False,
 ) -> Verdict:
-    """Read the tables of the queue and the receiver, and compare them with the histories of all actors.
+    """Compare the recorded operations of a test run with the tables of the queue and the receiver.
 
-    `own_effects` names a table in the receiver's database that has a column `reply_id` and one row per effect. Pass
-    `drained=True` if the actors ran until nothing was left to do. Raises SQLAlchemy's errors if a table cannot be read.
+    If the receiver writes one row per processed reply to its own table, pass the table's name as `own_effects`. That
+    table needs a `reply_id` column. Pass `drained=True` if the processes ran until nothing was left to do.
+
+    Raises SQLAlchemy's errors if a table cannot be read.
     """
     evidence = Evidence(operations, read_queue(queue), read_receiver(receiver, own_effects), max_hops, drained)
     damage = [find_damage(url) for url in {queue.url, receiver.url}]

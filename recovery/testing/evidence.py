@@ -1,7 +1,6 @@
-"""The recorded histories and the table rows of a test run, with the lookups that several rules share.
+"""The checker's input: the recorded operations and table rows of a test run, with lookups that the rules share.
 
-The contract's id and hash formats are reimplemented here on purpose, so that the checker does not inherit a bug from
-the library.
+Task ids and hashes are deliberately reimplemented here, so that the checker does not inherit a bug from the library.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ class ClaimKey(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """A claim that an actor received, as recorded in the actor's history."""
+    """A claim that a test process received, as recorded in its history file."""
 
     key: ClaimKey
     owner: str
@@ -65,10 +64,7 @@ class Grant(NamedTuple):
 
 @dataclass(frozen=True)
 class Evidence:
-    """The input to the checker's rules: the recorded operations and the final table rows.
-
-    `drained` is true if the actors ran until nothing was left to do.
-    """
+    """The input to the checker's rules: the recorded operations and the final table rows of a test run."""
 
     operations: Sequence[Operation]
     queue: QueueRows
@@ -77,11 +73,11 @@ class Evidence:
     drained: bool = False
 
     def named(self, *names: str, events: Collection[str] = ENDINGS) -> Iterator[Operation]:
-        """Return the operations that have one of these names, and one of the outcomes in `events`."""
+        """Return the recorded operations with the given names and outcomes."""
         return (call for call in self.operations if call.name in names and call.event in events)
 
     def answered(self, *names: str) -> Iterator[Operation]:
-        """Return the successful operations that have one of these names."""
+        """Return the recorded operations with the given names that succeeded."""
         return self.named(*names, events=(OK,))
 
     @cached_property
@@ -102,19 +98,17 @@ class Evidence:
 
     @cached_property
     def effect_counts(self) -> Counter[str]:
-        """The number of effects of each reply, by reply id.
+        """How many times each reply took effect at the receiver, by reply id.
 
-        If the receiver has no table of effects, each receipt counts as one effect.
+        If the receiver has no table of its own for this, its receipts are counted.
         """
         effects = self.receiver.own_effects
         return Counter(self.receipt_by_id.keys() if effects is None else effects)
 
     @cached_property
     def stored_claims(self) -> dict[ClaimKey, Row]:
-        """The row of every stored claim, sorted by subject, task and fence.
-
-        The latest claim comes from the row of the task or reply, and earlier claims come from the journal.
-        """
+        """The database row of every claim that was ever made on a task or a reply."""
+        # The latest claim comes from the row of the task or reply, and earlier claims come from the journal.
         rows = [(TASK, row) for row in self.queue.tasks] + [(REPLY, row) for row in self.queue.outbox]
         rows += [(row["subject"], row) for row in self.queue.journal if row["subject"] in (TASK, REPLY)]
         claims = {
@@ -125,16 +119,17 @@ class Evidence:
         return dict(sorted(claims.items()))
 
     def was_put_off_again(self, key: ClaimKey) -> bool:
-        """Return whether a claim is missing from the journal because a paused function postponed its task again.
+        """Return whether a claim is missing from the journal only because its task was postponed repeatedly.
 
-        If a pause postpones a task several times in a row, the journal keeps only the last of those claims.
+        When a paused function's task is claimed and postponed several times in a row, the journal keeps only the last
+        claim.
         """
         later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
 
     @cached_property
     def grants(self) -> list[Grant]:
-        """All claims that actors and handlers received, according to their histories."""
+        """All claims that the test's processes and handlers received, according to their history files."""
         return [
             Grant(
                 ClaimKey(subject_of(call), claim["task_id"], claim["fence"]),
@@ -149,13 +144,11 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The claims that `resume` calls may have created.
-
-        This includes calls that raised Fenced: a call whose response was lost is retried, and the retry can fail
-        although the first try succeeded.
-        """
+        """The claims that the recorded calls of `queue.resume()` may have created."""
         keys = set()
         for call in self.named("resume"):
+            # Include calls that raised Fenced. A call whose response was lost is retried, and the retry can fail
+            # although the first try succeeded.
             if call.event in NOT_REFUSED or call.answered["error"] == "Fenced":
                 last = call.answered["claims"][0]["fence"] if call.event == OK else math.inf
                 key = ClaimKey(TASK, task_of(call), call.asked["fence"] + 1)
@@ -166,10 +159,8 @@ class Evidence:
 
     @cached_property
     def lease_ends(self) -> dict[ClaimKey, float]:
-        """The latest recorded lease expiry of each claim.
-
-        Claims that were recorded by handlers are left out, because workers renew and release them without recording it.
-        """
+        """The latest recorded lease expiry of each claim."""
+        # Leave out the claims that handlers recorded, because workers renew and release them without recording it.
         ends = {grant.key: grant.lease_until for grant in self.grants if grant.operation.name != "handle"}
         for call in self.answered("renew", "renew_reply"):
             ends[claim_key(call)] = max(ends.get(claim_key(call), 0), call.answered["lease_until"])
@@ -177,9 +168,9 @@ class Evidence:
 
     @cached_property
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
-        """The operations that asked for each stored change, keyed by task id and change.
+        """The recorded operations that could have created, finished or cancelled each task.
 
-        The change is `received`, `done` or `cancelled`.
+        The keys are pairs of a task id and one of `received`, `done` and `cancelled`.
         """
         requests = defaultdict(list)
         for call in self.named("receive", "cancel", "answer", "handle", *FINISHING):
@@ -201,10 +192,7 @@ class Evidence:
         return task_ids
 
     def _cancelled_by(self, call: Operation) -> list[str]:
-        """Return the ids of the tasks that a message with `if_open` may have cancelled.
-
-        Only unclaimed tasks with the same sender, queue and key as the message qualify.
-        """
+        """Return the ids of the tasks that may have been cancelled by sending a message with the `if_open` option."""
 
         def sender_queue_and_key(task_id: str) -> tuple[object, ...]:
             task = self.task_by_id[task_id]
@@ -216,6 +204,7 @@ class Evidence:
             if call.asked["if_open"] in ("skip", "unique")
             else self._cancelled_for[f"replaced by task {own_id}"]
         )
+        # Only unclaimed tasks with the same sender, queue and key as the message qualify.
         return [
             other
             for other in others
@@ -265,7 +254,7 @@ class Evidence:
 
 
 def subject_of(call: Operation) -> str:
-    """Return TASK or REPLY, depending on which of the two an operation acts on."""
+    """Return the constant TASK if a recorded operation acts on a task, or REPLY if it acts on a reply."""
     return REPLY if call.name in ("claim_reply", "renew_reply", "settle") else TASK
 
 
@@ -275,7 +264,7 @@ def claim_key(call: Operation) -> ClaimKey:
 
 
 def task_of(call: Operation) -> str:
-    """Return the id of the task that an operation acts on. For a message, the id is computed as in clause 2.9."""
+    """Return the id of the task that a recorded operation acts on."""
     return call.asked.get("task_id") or digest([call.asked["principal"], call.asked["message_id"]])
 
 

@@ -34,7 +34,10 @@ class DamagedHistory(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One recorded call by an actor. If the process died during the call, `event` is `unknown` and `ended` is None."""
+    """One queue or receiver call that a test process recorded in its history file.
+
+    If the process died during the call, the outcome is `unknown` and there is no end time.
+    """
 
     actor: str
     number: int
@@ -50,9 +53,9 @@ class Operation:
 
 
 class History:
-    """Writes the history of one process to a new file. It is thread-safe.
+    """Records one process's queue operations in a new history file. It is thread-safe.
 
-    Every line survives `kill -9`. With `sync`, it also survives a power failure.
+    Every line survives `kill -9`. With `sync=True`, it also survives a power failure.
     """
 
     def __init__(self, path: Path, actor: str, now: Callable[[], float] = time.time, *, sync: bool = True) -> None:
@@ -69,7 +72,7 @@ class History:
         return pending
 
     def write(self, of: Pending, event: str, said: Mapping[str, Any]) -> None:
-        """Append one event of an operation to the history file. `said` contains the arguments or the result."""
+        """Append a line to the history file, with either the arguments of an operation or its outcome."""
         line = {"actor": self.actor, "id": of.number, "name": of.name, "event": event, "at": self._now(), "said": said}
         data = json.dumps(line).encode() + b"\n"
         while data:
@@ -90,7 +93,10 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """An operation that has started, but has no outcome yet. Call exactly one of `ok`, `fail` and `unknown`."""
+    """A recorded operation that has started, but has no outcome yet.
+
+    Record the outcome by calling exactly one of `ok()`, `fail()` and `unknown()`.
+    """
 
     history: History
     number: int
@@ -120,7 +126,7 @@ def in_folder(folder: Path) -> list[Path]:
 
 
 def read_histories(paths: Iterable[Path]) -> list[Operation]:
-    """Return the operations of these files in the order in which they began. Raises DamagedHistory."""
+    """Read the operations from history files, sorted by start time. Raises DamagedHistory if a file is corrupt."""
     operations = (operation for path in paths for operation in _read(path))
     return sorted(operations, key=lambda operation: (operation.begun, operation.actor, operation.number))
 

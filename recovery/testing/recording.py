@@ -38,21 +38,18 @@ class Recorded:
         self.history = history
 
     def note(self, name: str, call: Callable[[], R], told: Callable[[R], Mapping[str, Any]], **asked: Any) -> R:
-        """Run `call`, record it as the operation `name`, and return its result.
-
-        `told` takes the result and returns the values to record. If the call raises an error, the error is recorded and
-        re-raised.
-        """
+        """Call a function, record the call and its result or error in the history file, and return the result."""
         with self._operations(name, [asked]) as (operation,):
             answer = call()
+        # `told` converts the result to the values to record.
         operation.ok(**told(answer))
         return answer
 
     @contextmanager
     def _operations(self, name: str, items: Sequence[Mapping[str, Any]]) -> Iterator[list[Pending]]:
-        """Record the start of one operation for each item of a batch call, and yield the pending operations.
+        """Record a batch call in the history file as one operation per item, and yield those operations.
 
-        If the block raises an error, it is recorded as the outcome of all of them.
+        If the `with` block raises an error, the error is recorded as the outcome of every operation.
         """
         operations = [self.history.invoke(name, **asked) for asked in items]
         try:
@@ -141,7 +138,7 @@ class RecordedQueue(Recorded):
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
     def inspect(self) -> None:
-        """Record the tasks that are currently in an inconsistent waiting state, before a sweep can repair them."""
+        """Record any tasks that are wrongly suspended or blocked, before periodic maintenance repairs them."""
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)
         self.note(
@@ -193,12 +190,15 @@ class RecordedReceiver(Recorded):
 
 
 def record_result(history: History, claim: Claim, result: Any) -> None:
-    """Record the result that a handler under `recovery work` is about to return. Call this once per attempt."""
+    """Record in a history file the result that a handler is about to return.
+
+    Call this once per attempt, in handlers that `recovery work` runs.
+    """
     history.invoke("handle", **_result(claim, result)).ok(**_granted([claim]))
 
 
 def record_step(history: History, claim: Claim, step: int, *results: Any) -> None:
-    """Record the result that a step returned to a handler, or all results for `call_all`. Step numbers start at 1."""
+    """Record in a history file the results that a workflow step returned to its handler. Step numbers start at 1."""
     history.invoke("step", task_id=claim.task_id, step=step).ok(results=list(map(digest, results)))
 
 

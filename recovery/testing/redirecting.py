@@ -41,13 +41,13 @@ def redirect(
     clock: ManualClock | None = None,
     empty: bool = False,
 ) -> Iterator[Queue]:
-    """Redirect all calls of a queue or an App to a test's engine or connection, and yield the redirected `Queue`.
+    """Make a queue or an App use a test's engine or connection during a `with` block, and yield the `Queue`.
 
-    The tables are created there if they are missing. `empty=True` deletes their rows first. Meanwhile, the `send` of
-    every task function goes there too.
+    Missing tables are created, and `empty=True` deletes their rows first. Task functions also send their tasks to the
+    test's database. If the connection is in a transaction, nothing is committed.
 
-    If the connection is in a transaction, nothing is committed. While the queue is redirected, it uses a `ManualClock`,
-    and `run_claimable` and `run_request` run one handler at a time in the test's own thread.
+    The redirected queue uses a `ManualClock`. `run_claimable` and `run_request` then run one handler at a time, in the
+    test's own thread.
     """
     untyped_bind: object = bind
     if not isinstance(untyped_bind, sa.Engine | sa.Connection):
@@ -70,7 +70,10 @@ async def redirect_async(
     clock: ManualClock | None = None,
     empty: bool = False,
 ) -> AsyncIterator[Queue]:
-    """Like `redirect`, for an AsyncEngine or AsyncConnection. Run the tasks with `run_claimable_async`."""
+    """Make a queue or an App use a test's AsyncEngine or AsyncConnection, as `redirect` does.
+
+    Run the tasks with `run_claimable_async`.
+    """
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
     untyped_bind: object = bind
@@ -151,15 +154,13 @@ class _SharedConnection:
         self._own_transaction: sa.RootTransaction | None = None
 
     def beginning_before_writes(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes SQLite begin a real transaction before the first write or savepoint.
-
-        Python's sqlite3 sends no BEGIN before a SAVEPOINT. A session's commit would then be permanent, and the test
-        could not roll it back.
-        """
+        """Return a context manager that makes SQLite begin a real transaction before the first write or savepoint."""
+        # Python's sqlite3 sends no BEGIN before a SAVEPOINT. A session's commit would then be permanent, and the test
+        # could not roll it back.
         return self._backend.beginning_before_writes(self._connection)
 
     def prepare(self, *, empty: bool) -> None:
-        """Create the queue's tables if they are missing, and check the schema. With `empty`, also delete their rows."""
+        """Create any missing tables of the queue, check the schema, and optionally delete all existing rows."""
         tables = self.settings.tables
         with self._transaction():
             if stored_revision(self._connection, tables) is None:
@@ -170,7 +171,7 @@ class _SharedConnection:
                     self._connection.execute(sa.delete(table))
 
     def run(self, work: Work[R], is_write: bool) -> R:
-        """Run one read or write operation on the shared connection, and return its result. This is `StandIn.run`."""
+        """Run one of the queue's read or write operations on the test's connection, and return its result."""
         with self._lock, self._transaction():
             runner = Savepoints(self._connection, self.settings)
             return runner.write(work) if is_write else runner.read(work)

@@ -1,6 +1,6 @@
-"""The checker's rules. Each rule yields a pair for every violation: the affected object, and what was observed.
+"""The rules that a recorded test run must satisfy. Each rule yields its violations as `(object, observation)` pairs.
 
-Numbers in square brackets refer to clauses of the contract.
+Numbers in square brackets refer to clauses of `docs/reference/contract.md`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ CLOCK_SECONDS: Final = 0.001
 
 
 def acknowledged_is_stored(run: Evidence) -> Findings:
-    """Check that each acknowledged message is stored unchanged, and acknowledged as new at most once [2.7, 2.10]."""
+    """Check that each acknowledged message is stored unchanged, and was reported as new at most once [2.7, 2.10]."""
     new: Counter[str] = Counter()
     for call in run.answered("receive"):
         name = f"task {task_of(call)}"
@@ -52,18 +52,19 @@ def acknowledged_is_stored(run: Evidence) -> Findings:
 
 
 def task_has_inbox(run: Evidence) -> Findings:
-    """Check that messages and tasks match one to one, and that a task's id hashes its sender and message id [2.9]."""
+    """Check that every message has exactly one task and vice versa, and that each task id is correct [2.9]."""
     for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
         yield f"task {task_id}", "only one of message and task is stored"
     for task_id, message in run.message_by_id.items():
         name = message["message_id"]  # A retry's message id has a suffix after the original task's id.
         name = name[: len(RETRY_PREFIX) + len(task_id)] if name.startswith(RETRY_PREFIX) else name
+        # A task's id is the hash of its sender and message id.
         if task_id != digest([message["sender"], name]):
             yield f"task {task_id}", "this is not the id of its message"
 
 
 def one_terminal_state(run: Evidence) -> Findings:
-    """Check that a final state never changes after `fail`, `release` or `settle` returned it [5.4, 7.9]."""
+    """Check that a task or reply never changes its state after an operation reported that state as final [5.4, 7.9]."""
     for call in run.answered(*GIVING_UP):
         rows = run.task_by_id if subject_of(call) == TASK else run.reply_by_task
         confirmed = call.answered["state"]
@@ -124,9 +125,9 @@ def fences_increase(run: Evidence) -> Findings:
 
 
 def leases_never_overlap(run: Evidence) -> Findings:
-    """Check that a claim starts only after the previous claim's lease expired [3.2, 4.3].
+    """Check that a task or reply is not claimed again while its previous lease is still valid [3.2, 4.3].
 
-    It may start earlier if the previous owner gave up the claim, or resumed it.
+    The rule does not apply if the previous owner gave up or resumed the claim.
     """
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
@@ -143,7 +144,7 @@ def leases_never_overlap(run: Evidence) -> Findings:
 
 
 def nothing_after_the_lease(run: Evidence) -> Findings:
-    """Check that each done task was finished before its lease expired and before its deadline [4.1]."""
+    """Check that each successful task was finished before its lease expired and before its deadline [4.1]."""
     maybe_renewed = {claim_key(call) for call in run.named("renew", events=(UNKNOWN,))}
     for task_id, task in run.task_by_id.items():
         key = ClaimKey(TASK, task_id, task["fence"])
@@ -170,7 +171,7 @@ def attempts_in_bounds(run: Evidence) -> Findings:
 
 
 def hops_in_bounds(run: Evidence) -> Findings:
-    """Check that the task of a message that reached the hop limit ended without being run."""
+    """Check that a task was not run if its message had reached the limit on forwarding hops."""
     for task_id, message in run.message_by_id.items():
         state = run.task_by_id.get(task_id, {}).get("state")
         if message["hops"] >= run.max_hops and state not in ("hop_limit", "expired"):
@@ -178,7 +179,7 @@ def hops_in_bounds(run: Evidence) -> Findings:
 
 
 def one_effect(run: Evidence) -> Findings:
-    """Check that each receipt has a reply and exactly one effect, and that each effect has a receipt [7.13]."""
+    """Check that the receiver applied each accepted reply exactly once, and applied nothing else [7.13]."""
     for reply_id in run.receipt_by_id.keys() | run.effect_counts.keys():
         replies = int(reply_id.removeprefix("reply:") in run.reply_by_task)
         receipts = int(reply_id in run.receipt_by_id)
@@ -195,10 +196,7 @@ def sent_has_one_effect(run: Evidence) -> Findings:
 
 
 def answered_is_recorded(run: Evidence) -> Findings:
-    """Check that the change of each successful operation is stored [3.4, 5.1, 5.6].
-
-    This covers claims, `finish`, `cancel`, `retry`, `answer` and `accept`.
-    """
+    """Check that every operation that reported success is reflected in the database [3.4, 5.1, 5.6]."""
     for grant in run.grants:
         if run.stored_claims.get(grant.key, {}).get("owner") != grant.owner and not run.was_put_off_again(grant.key):
             yield grant.key.name, f"claimed by {grant.owner} with fence {grant.key.fence}, and no table says so"
@@ -208,30 +206,30 @@ def answered_is_recorded(run: Evidence) -> Findings:
 
 
 def moves_are_asked_for(run: Evidence) -> Findings:
-    """Check that every stored message, cancellation and result comes from a recorded operation.
-
-    A result must have been submitted under the stored claim. For tasks that have a root task, only results are checked.
-    """
+    """Check that every message, cancellation and result in the database comes from a recorded operation."""
     for task_id, task in run.task_by_id.items():
+        # For tasks that have a root task, only results are checked.
         is_in_chain = run.message_by_id.get(task_id, {}).get("root") is not None
         changes = {"done"} if is_in_chain else {"received", "done", "cancelled"}
         for change in changes & {"received", task["state"]}:
+            # A result counts only if it was submitted under the stored claim.
             if (task_id, change) not in run.requests:
                 yield f"task {task_id}", f"it is {change}, and no history asks for what is stored"
 
 
 def refused_changed_nothing(run: Evidence) -> Findings:
-    """Check that a refused operation's change is not stored, unless another operation asked for the same change."""
+    """Check that refused operations left no change in the database."""
     for (task_id, change), calls in run.requests.items():
         # A call can be cancelled through its caller, and a retry through the id of an earlier task.
         is_indirect = change == "cancelled" and run.message_by_id.get(task_id, {}).get("root") is not None
         is_stored = change in ("received", run.task_by_id[task_id]["state"])
+        # Another operation may have asked for the same change successfully.
         if is_stored and not is_indirect and all(call.event == FAIL for call in calls):
             yield f"task {task_id}", f"it is {change}, although {calls[0]} was refused"
 
 
 def unknown_is_one_of_two(run: Evidence) -> Findings:
-    """Check that each stored claim that its owner never received can be explained by a call with a lost response."""
+    """Check that every stored claim reached the process that requested it, unless the database's response was lost."""
     allowed = {call.asked["owner"]: 0 for call in run.named(*CLAIMING, "dispatch_once")}
     for call in (*run.named(*CLAIMING, events=(UNKNOWN,)), *run.named("dispatch_once")):
         allowed[call.asked["owner"]] += call.asked["limit"]
@@ -251,21 +249,19 @@ def no_other_error(run: Evidence) -> Findings:
 
 
 def journal_replays(run: Evidence) -> Findings:
-    """Check that the fences of a task's stored claims have no gaps [3.4, 8.3].
-
-    The fences of a reply may have gaps [7.14].
-    """
+    """Check that the journal lists every claim of a task, with no gaps between their fence numbers [3.4, 8.3]."""
     # After a purge or a restore, the fences of new tasks begin higher.
     first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:
         before = key._replace(fence=key.fence - 1)
+        # The fences of a reply may have gaps [7.14].
         is_missing = key.subject == TASK and key.fence > first_fence and before not in run.stored_claims
         if is_missing and not run.was_put_off_again(before):
             yield key.name, f"the claim with fence {before.fence} is missing"
 
 
 def nothing_left(run: Evidence) -> Findings:
-    """Check that a drained run left no claimable task or reply, and no expired lease."""
+    """Check that a test that ran to completion left no claimable task or reply, and no expired lease."""
     for subject, rows in ((TASK, run.queue.tasks), (REPLY, run.queue.outbox)) if run.drained else ():
         for row in rows:
             is_open = row["state"] in ("pending", "running", "sending")

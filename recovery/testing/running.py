@@ -39,9 +39,9 @@ RECHECK_SECONDS: Final = 0.02
 
 @contextmanager
 def temporary_queue(**settings: Any) -> Iterator[Queue]:
-    """Open a queue on a new SQLite file. By default it has the principal `test` and a `ManualClock`.
+    """Open a test queue on a new SQLite file. By default, it acts as the user `test` and has a `ManualClock`.
 
-    While it is open, the `send` of every task function goes to this queue.
+    While the queue is open, all task functions send their tasks to it.
     """
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "recovery.db").write_bytes(_empty_database())
@@ -86,7 +86,7 @@ async def run_claimable_async(
     hooks: bool = True,
     schedules: bool = True,
 ) -> list[Outcome]:
-    """Like `run_claimable`, for an async test. The handlers share the test's event loop."""
+    """Run every task that is claimable now, like `run_claimable`, but in an async test's event loop."""
     handler = handler if hooks else _without_lifespan(handler)
     outcomes: list[Outcome] = []
     worker = _DrainingWorker(queue, handler, queues=queues, owner="test", report=outcomes.append)
@@ -104,7 +104,9 @@ def run_request(
     stubs: Mapping[str, Handler] | None = None,
     events: Mapping[str, Payload] | None = None,
 ) -> Task:
-    """Run a task and its calls until it ends, or waits for something that the test does not supply. Return the task.
+    """Run a task and its child tasks in a test, and return the task.
+
+    This returns when the task ends, or when it waits for something that the test does not supply.
 
     - `answers` maps each person's name to their answer. It can also be a function that takes the question, and returns
       the answer or None.
@@ -112,8 +114,8 @@ def run_request(
     - `events` maps event names to payloads. Each event is emitted when a task waits for it, from the sender that the
       task expects.
 
-    A `ManualClock` is advanced past sleeps, delays, backoffs and rate limits. If you pass `events`, even an empty one,
-    the clock is also advanced until a wait for any other event expires.
+    A `ManualClock` is advanced past sleeps, delays, backoffs and rate limits. If you pass `events`, even an empty dict,
+    a task that waits for an unlisted event times out.
     """
     if queue.task(task_id) is None:
         raise NotFound(task_id)
@@ -146,7 +148,7 @@ def _without_lifespan(handler: Handler | App) -> Handler | App:
 def sent(queue: Methods, to: str | None = None) -> list[Task]:
     """Return the tasks that were sent to one queue, or to any queue, in order and regardless of their state.
 
-    Pass `queue.on(session)` as `queue` to include tasks that the session has not committed yet.
+    To include tasks that a session has not committed yet, pass `queue.on(session)` as the first argument.
     """
     tasks: list[Task] = []
     while page := queue.tasks(queue=to, newest=False, after=tasks[-1] if tasks else None):
@@ -155,9 +157,10 @@ def sent(queue: Methods, to: str | None = None) -> list[Task]:
 
 
 def make_claim(**fields: Any) -> Claim:
-    """Return a claim for a test that directly calls a `claim=True` function, as in `export(make_claim(), 7)`.
+    """Return a fake claim, so that a test can call a function with `claim=True` directly: `export(make_claim(), 7)`.
 
-    It is the first of three attempts, unless you pass other `fields`, such as `attempt=3`. It is not stored.
+    By default, the claim is for the first of three attempts. Keyword arguments such as `attempt=3` override its fields.
+    The claim is not stored.
     """
     sender = fields.get("sender", "test")
     message_id = fields.get("message_id", secrets.token_hex(12))
@@ -180,22 +183,20 @@ class _InlineExecutor(Executor):
 
 
 class _DrainingState(WorkerState):
-    """The state of a test worker that stops as soon as no task is claimable.
-
-    Unlike a normal worker, it keeps claiming after a jump of the clock, which a handler can cause in a test.
-    """
+    """The state of a test worker that stops as soon as no task is claimable."""
 
     def has_open(self) -> bool:
         return False
 
+    # Unlike a normal worker, keep claiming after a jump of the clock, which a handler can cause in a test.
     def may_claim(self) -> bool:
         return not self.stopping
 
 
 class _RequestState(_DrainingState):
-    """The worker state for `run_request`.
+    """The state of the test worker that `run_request()` uses to run a whole workflow.
 
-    Whenever no task is claimable, it answers a question, emits an event or advances the clock, so that the request can
+    Whenever no task is claimable, it answers a question, emits an event or advances the clock, so that the workflow can
     continue.
     """
 
@@ -253,7 +254,7 @@ class _RequestState(_DrainingState):
         return bool(waits)
 
     def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
-        """Return the seconds until a task may start, for each queue that a rate limit or a hold currently blocks."""
+        """Return the seconds until each queue may start a task, for the queues that are rate-limited or on hold."""
         rows = database_runtime(self.queue).read(
             lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
         )
@@ -263,7 +264,7 @@ class _RequestState(_DrainingState):
 class _DrainingWorker(Worker):
     """The worker that runs handlers in tests.
 
-    A redirected queue has only one connection, so the worker then avoids using it while a handler runs.
+    If the queue was redirected to a test's connection, the worker leaves that connection alone while a handler runs.
     """
 
     _state_class = _DrainingState

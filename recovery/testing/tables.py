@@ -25,7 +25,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class QueueRows:
-    """The rows of a queue's tables, each with a `task_id` added, and the database time at which they were read."""
+    """A snapshot of the rows in a queue's tables, with the database time at which it was taken.
+
+    Each row has an added `task_id` field.
+    """
 
     inbox: list[Row]
     tasks: list[Row]
@@ -37,7 +40,7 @@ class QueueRows:
 
 @dataclass(frozen=True, slots=True)
 class ReceiverRows:
-    """A receiver's receipts and, if it has its own table of effects, the reply id of each row in that table."""
+    """A snapshot of a receiver's database: its receipts, and the reply ids in the application's own table, if any."""
 
     receipts: list[Row]
     own_effects: list[str] | None = None
@@ -63,7 +66,7 @@ def read_open_tasks(connection: sa.Connection, prefix: str) -> list[Row]:
 
 
 def read_receiver(place: Place, own_effects: str | None) -> ReceiverRows:
-    """Read a receiver's receipts and, if `own_effects` names a table, that table's `reply_id` column."""
+    """Read a receiver's receipts and, optionally, the `reply_id` column of one of the application's own tables."""
     with _snapshot(place.url) as connection:
         effects = None if own_effects is None else [row["reply_id"] for row in _rows(connection, own_effects)]
         return ReceiverRows(_rows(connection, f"{place.prefix}receipts"), effects)

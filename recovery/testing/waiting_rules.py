@@ -13,10 +13,10 @@ from recovery.testing.tables import Row
 
 
 def stranded(tasks: Iterable[Row]) -> Findings:
-    """Yield a finding for each open task whose waiting state is inconsistent, in one snapshot of the tasks table.
+    """Yield a violation for each open task that is wrongly suspended, blocked or unblocked.
 
-    A task must be suspended if and only if it has an open call. Among the open tasks with the same key, exactly one
-    must not be blocked.
+    A task must be suspended exactly when it has an open child task. Among open tasks with the same key, all but one
+    must be blocked.
     """
     open_tasks = [task for task in tasks if task["ended_at"] is None]
     callers = {task["caller"] for task in open_tasks}
@@ -31,12 +31,10 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 
 def waits_for_something(run: Evidence) -> Findings:
-    """Check that a task is suspended if and only if it has an open call, and that each key in use is held by one task.
-
-    Snapshots from during the run are checked too, because the sweep repairs a lost wake-up before the final tables are
-    read.
-    """
+    """Check that tasks are suspended exactly when they have open child tasks, and that one task holds each key."""
     yield from stranded(run.queue.tasks)
+    # Also check snapshots from during the run, because the sweep repairs a lost wake-up before the final tables are
+    # read.
     yield from {(name, seen) for call in run.answered("inspect") for name, seen in call.answered["stranded"]}
 
 
@@ -53,13 +51,11 @@ def _end_of(task: Row) -> float:
 
 
 def key_runs_in_order(run: Evidence) -> Findings:
-    """Check that a task is claimed only after all earlier tasks with the same key have ended.
-
-    Debounced tasks are skipped, because they can take the place of an earlier task.
-    """
+    """Check that a task is claimed only after all earlier tasks with the same key have ended."""
     claimed_at = _claim_times(run)
     free_at: dict[tuple[str, str], float] = defaultdict(lambda: -math.inf)
     for task in sorted(run.queue.tasks, key=lambda task: task["number"]):
+        # Skip debounced tasks, because they can take the place of an earlier task.
         if task["key"] is not None and task.get("burst_at") is None:
             queue_and_key = task["queue"], task["key"]
             if any(at < free_at[queue_and_key] - CLOCK_SECONDS for at in claimed_at[task["number"]]):
@@ -68,7 +64,7 @@ def key_runs_in_order(run: Evidence) -> Findings:
 
 
 def caller_waits_for_its_calls(run: Evidence) -> Findings:
-    """Check that no task was claimed while a task that it called was still open."""
+    """Check that no task was claimed while one of its child tasks was still open."""
     claimed_at = _claim_times(run)
     for call in run.queue.tasks:
         began = call["received_at"] + CLOCK_SECONDS
@@ -78,11 +74,9 @@ def caller_waits_for_its_calls(run: Evidence) -> Findings:
 
 
 def steps_return_what_is_stored(run: Evidence) -> Findings:
-    """Check that each step returned its stored result in every run of the handler.
-
-    The stored result is the value of a `once` step, or the results of the step's calls in their order.
-    """
+    """Check that each workflow step returned its stored result every time that the handler was replayed."""
     stored = defaultdict(list)
+    # The stored result is the value of a `once` step, or the results of the step's child tasks in their order.
     for item in sorted(run.queue.steps, key=lambda item: item["item"]):
         is_done = run.task_by_id.get(item["called"], {}).get("state") == "done"
         value = run.reply_by_task.get(item["called"], {}).get("result") if is_done else item["value"]

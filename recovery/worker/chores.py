@@ -29,17 +29,17 @@ MARGIN_SECONDS: Final = 0.01
 
 
 class Chores:
-    """Runs periodic maintenance for a worker or the service.
+    """Runs periodic maintenance for a worker or the HTTP service.
 
-    It stores the schedules that task functions declare, and fires all schedules when they are due. Once a minute, it
-    runs the sweep, which cancels orphaned calls and wakes tasks that no longer have anything to wait for.
+    It stores the cron schedules of task functions, and fires all schedules when they are due. Once a minute, it also
+    cancels orphaned child tasks, and wakes suspended tasks that have nothing left to wait for.
     """
 
     fires_schedules = True
     purges = False
-    """Whether each sweep also deletes old tasks. Usually a separate process deletes them."""
+    """Whether periodic maintenance also deletes old tasks. Usually a separate process deletes them."""
     deletes_early = True
-    """Whether each sweep deletes the tasks whose `keep` period has expired. A purge also deletes these tasks."""
+    """Whether periodic maintenance deletes the tasks whose `keep` period has expired. A purge also deletes them."""
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes] = ()) -> None:
         self._queue = queue
@@ -49,7 +49,7 @@ class Chores:
         self.sweep_at = self._now() + SWEEP_SECONDS
 
     def fire_if_due(self) -> None:
-        """Fire the schedules that are due. Do nothing if it is too early for any schedule to be due."""
+        """Send the tasks of all schedules that are due."""
         if (began := self._now()) < self._fire_at:
             return
         if not self.fires_schedules:
@@ -65,22 +65,19 @@ class Chores:
         self._fire_at = (self._now() if self._clock is None else began) + wait_seconds
 
     def _store_declared_schedules(self) -> float:
-        """Store the schedules that the worker's task functions declare.
-
-        Return the number of seconds until they must be stored again, or infinity if the regular check once a minute is
-        soon enough.
-        """
+        """Store the cron schedules of the worker's task functions, and return the seconds until the next update."""
         try:
             self._declared.store()
         except Busy:  # The other schedules can still fire.
             return RETRY_SECONDS
+        # This is infinity if the regular check once a minute is soon enough.
         return self._declared.every_seconds
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Fire the due schedules, then run maintenance in a background thread until the `with` block exits.
+        """Run periodic maintenance in a background thread during a `with` block.
 
-        With a `ManualClock`, no thread is started.
+        Due schedules are fired first. In a test with a `ManualClock`, no thread is started.
         """
         self.fire_if_due()
         if self._clock is not None:
@@ -126,7 +123,7 @@ class Chores:
 
     @untraced()
     def delete_early(self) -> None:
-        """Spend at most a few seconds deleting the tasks whose `keep` period has expired."""
+        """Delete ended tasks whose `keep` option has expired, spending at most a few seconds."""
         if self._queue.runtime.is_service:
             return
         until = time.monotonic() + PURGE_SECONDS_MAX
@@ -139,9 +136,9 @@ class Chores:
 
     @untraced()
     def warn_of_old_tasks(self) -> None:
-        """Log a warning if the oldest task ended longer ago than the retention period, plus one day.
+        """Log a warning if the oldest task should have been deleted more than a day ago.
 
-        A worker deletes old tasks only if it is configured to, so they could otherwise accumulate unnoticed.
+        Workers delete old tasks only if configured to, so the tasks could otherwise accumulate unnoticed.
         """
         retention_seconds = self._queue.settings.retention_seconds
         with suppress(RecoveryError):

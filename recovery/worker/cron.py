@@ -33,9 +33,9 @@ When a worker with older code starts, it adds the schedule again under its forme
 
 
 class DeclaredSchedules:
-    """Keeps the stored schedules in sync with the schedules that a worker's task functions declare.
+    """Keeps the schedules in the database in sync with the `cron=` options of a worker's task functions.
 
-    The constructor raises Misconfigured if a declared schedule is invalid.
+    The constructor raises Misconfigured if a schedule is invalid.
     """
 
     def __init__(self, queue: Queue, functions: Sequence[FunctionRoutes]) -> None:
@@ -77,10 +77,10 @@ class DeclaredSchedules:
         self.every_seconds = RENAMED_SECONDS if any(function.aliases for function in scheduled) else math.inf
 
     def store(self) -> None:
-        """Update the stored schedules to match the declared ones, reverting any changes that others made.
+        """Update the schedules in the database to match the `cron=` options of this worker's task functions.
 
-        Schedules of functions that this worker does not have are left alone, because they may belong to a newer worker.
-        If a schedule was locked, Busy is raised after the other schedules have been updated.
+        This reverts any manual changes to those schedules. If a schedule is locked, the others are still updated, and
+        then Busy is raised.
         """
         runtime = self._queue.runtime
         if not self._own_names or not isinstance(runtime, DatabaseRuntime):
@@ -88,6 +88,7 @@ class DeclaredSchedules:
         units = Units(runtime.transactions, self._queue.settings)
         stored = units.read(lambda unit: DeclarationRepository(unit).all())
         busy = None
+        # Schedules of functions that this worker lacks are left alone, because they may belong to a newer worker.
         for name, change in self._changes(stored).items():
             try:
                 units.write(
@@ -108,10 +109,9 @@ class DeclaredSchedules:
         self._warn_of_orphans(stored)
 
     def _changes(self, stored: DeclarationSnapshot) -> dict[str, Callable[[DeclarationRepository], object]]:
-        """Return the updates that the stored schedules need, by schedule name. Each runs in its own transaction.
-
-        Usually there is at most one update, which renews the `declared_at` time of all unchanged schedules.
-        """
+        """Return the database updates that bring the stored schedules in line with the code, keyed by schedule name."""
+        # Each update runs in its own transaction. Usually there is at most one, which renews the `declared_at` time of
+        # all unchanged schedules.
         changes: dict[str, Callable[[DeclarationRepository], object]] = {}
         is_first = self._checked_at is None
         unchanged = []
@@ -136,11 +136,9 @@ class DeclaredSchedules:
         return changes
 
     def _warn_of_orphans(self, stored: DeclarationSnapshot) -> None:
-        """Log a warning for each schedule whose function appears to have been removed or moved to another queue.
-
-        Only schedules that no running worker declares are reported, and each is reported once.
-        """
+        """Log a warning for each stored schedule whose task function seems to have been removed or moved."""
         for name, row in stored.rows.items():
+            # Report a schedule only once, and only if no running worker declares it.
             if name in self._own_names or name in self._reported_orphans or is_live(row, stored.now):
                 continue
             function = name.removeprefix(schedule_name(row.queue, ""))

@@ -18,7 +18,7 @@ GROWING_WAITS_MAX: Final = 100
 
 
 def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
-    """Log a warning for each task function whose retry delays add up to its `expires_in` or more."""
+    """Log a warning for each task function whose tasks would expire before all their retries could run."""
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
     functions = (route for shared in routes if isinstance(shared, FunctionRoutes) for route in shared.routes.values())

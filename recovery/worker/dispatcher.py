@@ -27,11 +27,11 @@ QUESTIONS_SECONDS: Final = PAUSE_SECONDS / 2
 class Dispatcher(Loop):
     """Delivers a queue's replies to a receiver, either for all recipients or only for the given `recipients`.
 
-    `report` is called after each delivery.
+    The `report` callback is called after each delivery.
 
-    With `questions`, the dispatcher also delivers a notice for each open question that is addressed to one of the
-    recipients. The notice contains a link that begins with `page_url`. The receiver gets it like a reply, with an id
-    that begins with `question:`. A dispatcher that connects through the HTTP service delivers only notices.
+    With `questions=True`, the dispatcher also notifies the recipients of their open questions. Each notice contains a
+    link that begins with `page_url`. The receiver gets a notice like a reply, with an id that begins with `question:`.
+    A dispatcher that connects through the HTTP service delivers only notices.
     """
 
     def __init__(
@@ -65,7 +65,11 @@ class Dispatcher(Loop):
         """Whether the delivery of a reply or a notice has failed permanently."""
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Deliver replies until stopped, with the options of `Loop.run`. An idle dispatcher wakes at a new reply."""
+        """Deliver replies until the dispatcher is stopped. A new reply wakes an idle dispatcher.
+
+        With `drain=True`, return when nothing is left to deliver. With `once=True`, deliver at most one reply or
+        notice.
+        """
         watches = database_runtime(self._queue).watches if self._has_replies else None
         with nullcontext() if watches is None else watches.replies(self._recipients, self._alarm.wake):
             super().run(drain=drain, once=once)
@@ -83,7 +87,7 @@ class Dispatcher(Loop):
             self.pause()
 
     def step(self) -> bool:
-        """Deliver one notice or, if there is none, one reply. Return False if there was nothing to deliver."""
+        """Deliver one notification about an unanswered question, or else one reply. Return False if there is none."""
         with untraced():
             recipients = self._reachable_recipients()
             claimed = None if recipients == [] else self._claim(recipients)
@@ -104,7 +108,7 @@ class Dispatcher(Loop):
 
     @untraced()
     def has_open(self) -> bool:
-        """Whether a reply or a notice is waiting or being delivered."""
+        """Whether any reply, or any notification about an unanswered question, has not been delivered yet."""
         if self._question_recipients and self._queue.runtime.has_open_notices(self._question_recipients):
             return True
         return self._has_replies and database_runtime(self._queue).has_open_replies(self._recipients)
@@ -131,10 +135,9 @@ class Dispatcher(Loop):
         return [name for name in names if name not in self._unreachable_until][:NAMES_MAX]
 
     def _settle(self, attempt: delivery.DeliveryAttempt, settle: Callable[..., str]) -> Dispatched | None:
-        """Store the outcome of a delivery, retrying while the database is unavailable.
+        """Store the outcome of a reply's delivery, retrying while the database is unavailable.
 
-        Return None if the lease has expired, or if the dispatcher stops during an outage. In both cases the reply will
-        be delivered again.
+        Return None if the outcome could not be stored. The reply will then be delivered again.
         """
         while True:
             try:

@@ -1,8 +1,7 @@
-"""Stops a rehearsal (a dry-run replay of a handler) before it runs the code after the handler's last step.
+"""Stops a dry run of a workflow handler before it reaches the code after its last step.
 
-Code between steps is safe to run, because it runs in every replay. Code after the last step may have any side effect.
-So a function that has access to `task` may make a call only if a use of `task` is still reachable, in that function or
-in one of its callers. This module determines that by analyzing their bytecode.
+Code between steps is safe, because it already runs in every replay. Code after the last step may have side effects.
+This module inspects the handler's bytecode to find out whether another step can still be reached.
 """
 
 from __future__ import annotations
@@ -54,11 +53,9 @@ class _Code:
 
 @contextmanager
 def stopping_after_steps(package: str, stop: Callable[[], object]) -> Iterator[None]:
-    """Watch this thread's function calls, and call `stop` before any call after which no step is reachable.
+    """Monitor a handler's function calls in this thread, and stop the handler once it can reach no further step."""
 
-    `package` is the handler's top-level package. Its modules count as user code.
-    """
-
+    # `package` is the handler's top-level package. Its modules count as user code.
     def is_user_code(frame: FrameType) -> bool:
         module = str(frame.f_globals.get("__name__"))
         return module.partition(".")[0] == package or _is_users_file(frame.f_code.co_filename)
@@ -88,7 +85,7 @@ _is_users_file: Final = cache(handlers.is_users_file)
 
 
 def _can_use_task(frame: FrameType) -> bool:
-    """Whether a use of `task` is reachable from a frame's current instruction."""
+    """Whether a stack frame can still reach code that uses the handler's `task` argument."""
     code = _disassemble(frame.f_code)
     uses = _uses(frame.f_code, _names_of_task(frame))
     indexes = code.successors(code.index_of(frame)) if uses else []
@@ -103,10 +100,9 @@ def _can_use_task(frame: FrameType) -> bool:
 
 
 def _names_of_task(frame: FrameType) -> frozenset[tuple[str, str | None]]:
-    """Return the local variables through which a frame can access `task`, as `(variable, attribute)` pairs.
+    """Return the local variables through which a stack frame can access the handler's `task` argument.
 
-    The attribute is None if the variable refers to `task` directly. Otherwise it names an attribute that holds `task`,
-    or a method that uses such an attribute.
+    Each result is a `(variable, attribute)` pair. The attribute is None if the variable refers to `task` directly.
     """
     names: set[tuple[str, str | None]] = set()
     for name, value in list(frame.f_locals.items()):
@@ -115,6 +111,7 @@ def _names_of_task(frame: FrameType) -> frozenset[tuple[str, str | None]]:
         elif attributes := {key for key, member in _attributes(value).items() if _is_task(member)}:
             members = (member for kind in type(value).__mro__ for member in vars(kind).items())
             methods = {key: set(member.__code__.co_names) for key, member in members if type(member) is FunctionType}
+            # A method that uses an attribute holding `task` also gives access to it.
             while more := {key for key, used in methods.items() if used & attributes} - attributes:
                 attributes |= more
             names |= {(name, attribute) for attribute in attributes}
@@ -122,7 +119,7 @@ def _names_of_task(frame: FrameType) -> frozenset[tuple[str, str | None]]:
 
 
 def _is_task(value: object, levels: int = 3) -> bool:
-    """Whether a value is the `task` object, one of its bound methods, or a closure that captures it."""
+    """Whether a value is the handler's `task` argument, one of its bound methods, or a closure that captures it."""
     if type(value) is MethodType:
         value = value.__self__
     elif type(value) is FunctionType and levels:
@@ -153,9 +150,10 @@ def _disassemble(function: CodeType) -> _Code:
 
 @cache
 def _uses(function: CodeType, names: frozenset[tuple[str, str | None]]) -> frozenset[int]:
-    """Return the indexes of the instructions that load `task`, pass it to a function, or call one of its methods."""
+    """Return the indexes of the bytecode instructions that use the handler's `task` argument."""
     code = _disassemble(function)
     uses = set()
+    # A use loads `task`, passes it to a function, or calls one of its methods.
     for index, load in enumerate(code.instructions[:-1]):
         if not load.opname.startswith(LOADS):
             continue

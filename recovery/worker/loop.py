@@ -39,7 +39,7 @@ def stop_signals() -> list[signal.Signals]:
 class Lifecycle:
     """Tracks whether a worker or a dispatcher is stopping, and whether its database is reachable.
 
-    With a `ManualClock`, its pauses advance the clock instead of sleeping.
+    In a test with a `ManualClock`, it advances the clock instead of sleeping.
     """
 
     def __init__(self, owner: str | None, clock: ManualClock | None = None) -> None:
@@ -60,10 +60,7 @@ class Lifecycle:
         return time.time() if self._clock is None else self._clock.now
 
     def pause(self, seconds: float = PAUSE_SECONDS) -> None:
-        """Sleep for `seconds`, or until a stop is requested.
-
-        Any extra time that passed is reported to `after_gap`, because it may mean that the computer was suspended.
-        """
+        """Sleep for the given time, or until a stop is requested."""
         began_at = self.now()
         if self._clock is not None:
             self._clock.advance(seconds)
@@ -71,6 +68,7 @@ class Lifecycle:
         until = time.monotonic() + (seconds if self._clock is None else 0)
         while not self.stopping and (left := until - time.monotonic()) > 0:
             time.sleep(min(left, STEP_SECONDS))
+        # Extra time may mean that the computer was suspended.
         self.after_gap(self.now() - began_at - seconds)
 
     def pause_after(self, error: RecoveryError) -> None:
@@ -92,15 +90,15 @@ class Lifecycle:
             self.after_gap(self.now() - since)
 
     def after_gap(self, seconds: float) -> None:
-        """Handle a gap of `seconds` in which the computer was suspended or the database was unreachable.
+        """React to a period in which the computer was suspended or the database was unreachable.
 
         The default implementation does nothing.
         """
 
     def exit_at_second_signal(self, number: int) -> None:
-        """Exit the process immediately if it has already been stopping for more than a second.
+        """Exit the process immediately if a stop signal arrives more than a second after the stop began.
 
-        Signal handlers must call this method before they call `stop`.
+        Signal handlers must call this method before they call `stop()`.
         """
         if self.stopping and time.monotonic() - self.stopping_since > 1:
             # A signal within the first second is a duplicate, because the terminal and `make` both send it.
@@ -108,9 +106,9 @@ class Lifecycle:
 
 
 class Loop(Lifecycle, FormerLoopMethods):
-    """A base class that calls `step` repeatedly until it is stopped.
+    """A base class that calls its `step()` method repeatedly until it is stopped.
 
-    In the main thread, SIGINT and SIGTERM stop the loop. To stop a loop in another thread, call `stop`.
+    In the main thread, SIGINT and SIGTERM stop the loop. To stop a loop in another thread, call `stop()`.
     """
 
     def step(self) -> bool:
@@ -122,10 +120,10 @@ class Loop(Lifecycle, FormerLoopMethods):
         raise NotImplementedError
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Call `step` repeatedly until a stop signal arrives or `stop` is called. Both set `stopping` to True.
+        """Call `step()` repeatedly until a stop signal arrives or `stop()` is called. Both set `stopping` to True.
 
-        With `drain`, return when no unfinished work remains. With `once`, return after one step. While the database is
-        unavailable, keep retrying.
+        With `drain=True`, return when no unfinished work remains. With `once=True`, return after one step. While the
+        database is unavailable, keep retrying.
         """
         with handling_stop_signals(self._on_signal):
             while not self.stopping:
@@ -140,7 +138,7 @@ class Loop(Lifecycle, FormerLoopMethods):
                     self.pause_after(error)
 
     def pause_until_work(self) -> None:
-        """Wait after a step that found nothing to do."""
+        """Wait before polling again, after the loop found no work to do."""
         self.pause()
 
     def _on_signal(self, number: int, _frame: object) -> None:
@@ -154,7 +152,7 @@ class _StopHandler(partial[None]):
 
 @contextmanager
 def handling_stop_signals(handler: Callable[[int, object], None]) -> Iterator[None]:
-    """Install `handler` for all `stop_signals` during a `with` block. Outside the main thread, do nothing."""
+    """Install a signal handler for the stop signals during a `with` block. Outside the main thread, do nothing."""
     if threading.current_thread() is not threading.main_thread():  # Only the main thread receives signals.
         yield
         return
@@ -197,7 +195,10 @@ os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_c
 
 @contextmanager
 def background_thread(name: str, work: Callable[[threading.Event], object]) -> Iterator[None]:
-    """Run `work(has_ended)` in a thread during a `with` block. On exit, set `has_ended` and join the thread."""
+    """Run a function in a background thread during a `with` block.
+
+    The function receives an event that is set when the block exits. The thread is then joined.
+    """
     has_ended = threading.Event()
     thread = threading.Thread(target=work, args=[has_ended], name=name, daemon=True)
     thread.start()

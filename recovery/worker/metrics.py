@@ -96,7 +96,7 @@ class AttemptPipe:
 
         @cache
         def series(queue: str, function: str) -> tuple[dict[Kind, list[Any]], Any, list[Any]]:
-            """Return the counters and timers for a queue and function, creating each time series with the value 0."""
+            """Return the counters and timers for a queue and a task function, creating any missing ones at 0."""
             costs.labels(queue)
             counters = {kind: [attempts.labels(queue, kind.value)] for kind in Kind}
             timers: list[Any] = [running.labels(queue)]
@@ -123,7 +123,7 @@ class AttemptPipe:
 def serve(
     open_queue: Callable[[], Queue], address: str, attempts: AttemptPipe | None = None, pulses: Pulses | None = None
 ) -> int:
-    """Serve the metrics and `/healthz` forever. `address` is either `HOST:PORT`, or `PORT` for localhost."""
+    """Serve the metrics and `/healthz` forever, on an address given as `HOST:PORT`, or as `PORT` for localhost."""
     registry = _new_registry()
     if attempts is not None:
         threading.Thread(target=attempts.count_into, args=[registry], daemon=True).start()
@@ -138,7 +138,7 @@ def serve(
 
 
 def check(address: str) -> None:
-    """Raise Misconfigured if `serve` could not start on this address.
+    """Raise Misconfigured if the metrics server could not start on the given address.
 
     The check binds the port, which stays open until this process exits.
     """
@@ -193,7 +193,7 @@ class _Collector:
         self._queue = queue
 
     def describe(self) -> list[Any]:
-        """Return no metric descriptions, so that registration does not query the database, which may be down."""
+        """Return no metric descriptions, so that registering this collector does not query the database."""
         return []
 
     def collect(self) -> Iterator[Any]:
@@ -244,15 +244,14 @@ class Pulses:
 
     @contextmanager
     def beating(self, number: int) -> Iterator[None]:
-        """Update a process's timestamp every second while the `with` block runs. Process numbers start at 1.
-
-        After the block exits, the process is no longer reported as frozen.
-        """
+        """Record every second during a `with` block that a worker process is responsive."""
 
         def beat(has_ended: threading.Event) -> None:
             while not has_ended.is_set():
+                # Process numbers start at 1.
                 self._times[number - 1] = time.monotonic()
                 has_ended.wait(BEAT_SECONDS)
+            # After the block exits, the process must not be reported as frozen.
             self._times[number - 1] = math.inf
 
         with background_thread("recovery-pulse", beat):

@@ -1,4 +1,4 @@
-"""Replays open requests against new code as a dry run, to predict whether they would survive its deployment."""
+"""Replays unfinished workflows against new code as a dry run, to predict whether deploying it would break them."""
 
 from __future__ import annotations
 
@@ -54,21 +54,20 @@ WOULD_DIFFER: Final[dict[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """The predicted outcome of continuing an open task with the new code.
-
-    `unchecked` is the number of stored steps that were not checked, because the code reached a new step before them.
-    """
+    """The predicted outcome of continuing an unfinished workflow with new code."""
 
     task: Task
     outcome: str
     reason: str = ""
+    # The number of stored steps that were not checked, because the code reached a new step before them.
     unchecked: int = 0
 
 
 class _DryReplay(Replay):
-    """A read-only `Replay` that ends the run at the first new step or at the last stored step.
+    """Replays a workflow's stored steps without writing anything, for a dry run.
 
-    The code beyond that point has never run for this task, so it could have side effects.
+    It stops the handler at the first new step or at the last stored step. Later code has never run for this task, so it
+    could have side effects.
     """
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
@@ -109,16 +108,16 @@ class _DryReplay(Replay):
         return database_runtime(self._queue).steps_of_task(self._attempt.claim.task_id, number)
 
     def _warn(self, notes: object) -> None:
-        """Log nothing, because the `Prediction` already reports the differences from the stored steps."""
+        """Suppress the warnings about changed steps, because the dry run's result already reports them."""
 
 
 def rehearse(
     queue: Queue, handler: handlers.Handler | App, queues: Sequence[str] | None = None
 ) -> Iterator[Prediction]:
-    """Yield a prediction for each open task in the handler's queues that has at least one stored step.
+    """Dry-run each unfinished workflow with the current code, and yield a prediction of whether it can continue.
 
-    This runs the handler's code between steps, as every replay does. It also runs the App's `on_start` and `on_stop`
-    hooks.
+    Only tasks with at least one stored step are included. The handler's code between steps really runs, and so do the
+    App's `on_start` and `on_stop` hooks.
     """
     worker = Worker(queue, handler, queues=queues, owner=OWNER)
     with asyncio.Runner() as loop, ThreadPoolExecutor(1, "recovery-steps") as threads:
@@ -171,7 +170,7 @@ async def _predict(worker: Worker, slots: Slots, task: Task, new_replay: Callabl
 
 
 def _fake_claim(task: Task, queue: Queue) -> Claim:
-    """Build a fake claim with the values that the handler would receive the next time the task is claimed."""
+    """Build a fake claim for a dry run, with the values that the task's next real claim would have."""
     runtime = database_runtime(queue)
     attempt = task.attempts + (task.state != states.RUNNING)
     request = task if task.root is None else queue.task(task.root) or task

@@ -1,8 +1,9 @@
-"""Executes the steps of one handler run. Stored steps are replayed, and the first new step that waits ends the run.
+"""Executes a workflow handler's steps. Completed steps return their stored results instead of running again.
 
-A handler can wait for the database in three ways: by blocking its thread, by awaiting in the event loop, or while it
-polls a subprocess. To support all three, the methods that access the database are generators. They yield futures, and
-the caller must wait for each future before it resumes the generator.
+The first new step that has to wait suspends the task.
+
+Methods that access the database are generators, so that synchronous handlers, async handlers and subprocess handlers
+can all use them. They yield futures, and the caller must wait for each future before it continues.
 """
 
 from __future__ import annotations
@@ -73,17 +74,16 @@ Without it, a step with the same `expires_in` as its request would always cause 
 
 @dataclass(eq=False)
 class Step:
-    """A step that the current run is executing.
-
-    `items` is filled in once the step is found among the stored steps. For a `once` that has not run before, `new` is
-    set instead. `handled` lists the exceptions that the handler was handling when it took the step, which identify
-    cleanup steps. `may_be_cleanup` is set if it is impossible to tell whether the step is a cleanup.
-    """
+    """A workflow step that a handler is currently executing."""
 
     wanted: WantedStep
+    # The exceptions that the handler was handling when it took the step. They identify cleanup steps.
     handled: list[BaseException] = field(default_factory=list)
+    # Set if it is impossible to tell whether the step is a cleanup.
     may_be_cleanup: bool = False
+    # Filled in once the step is found among the stored steps.
     items: list[StepItem] = field(default_factory=list)
+    # Set instead of `items` for a `once` step that has not run before.
     new: NewStep | None = None
     returned: list[Any] = field(default_factory=list)
     """The return value of the step's function, in a list that is empty until the function returns."""
@@ -92,10 +92,10 @@ class Step:
 
 
 class Replay:
-    """Executes the steps of one handler run, one at a time.
+    """Executes the workflow steps of one call of a handler, one step at a time.
 
-    The run is over as soon as `waits_for` or `error` is set, regardless of what the handler does next. From then on,
-    taking a step raises `Suspended`. If the handler was interrupted, taking a step raises `Stopped`.
+    After one step has raised `Suspended`, all later steps raise it too, so a handler cannot continue by catching it. If
+    the handler was interrupted, its steps raise `Stopped`.
     """
 
     def __init__(
@@ -129,16 +129,19 @@ class Replay:
         """The error that fails the attempt if the handler returns while a step is still in progress."""
 
     def take(self, step: Step) -> list[StepItem]:
-        """Look up a step, blocking this thread, and return its stored items. The list is empty for a new `once`."""
+        """Return the stored results of a workflow step, blocking this thread while they are loaded.
+
+        The list is empty for a `task.once()` step that has not run yet.
+        """
         with self.guarded():
             for future in self.look_up(step):
                 self.result_of(future)
         return step.items
 
     def look_up(self, step: Step) -> Waits:
-        """Look up a step among the stored steps, and fill in its `items`. Call this inside `guarded`.
+        """Find a workflow step among the task's stored steps, and load its results into `step.items`.
 
-        Raises Suspended if the step is new and has to wait.
+        Raises Suspended if the step is new and has to wait. Call this method inside `with replay.guarded():`.
         """
         yield from self._load()
         assert self._stored is not None
@@ -153,15 +156,13 @@ class Replay:
             yield from self._load_large_values(step.items)
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
-        """Start a step that is not yet stored at the current position.
-
-        `kept` contains the items of a matching step that a retry kept from the original task, if there is one. That
-        step is moved to the current position, and the next run replays it.
-        """
+        """Start a workflow step that has no stored result at the current position."""
         wanted = step.wanted
         number = stored.next_number
         if wanted.name is not None:
             self._queue.runtime.check_named_steps()
+        # A retry kept a matching step from the original task. Move it to the current position, so that the next run
+        # replays it.
         if kept:
             new = NewStep(number, wanted.kind, seconds=wanted.seconds, kept=kept[0].step)
             stored.notes[:] = [replace(note, step=number) if note.step == new.kept else note for note in stored.notes]
@@ -198,7 +199,7 @@ class Replay:
         return max(spans, default=0.0) * (1 - SHORT_OF_TIME_SHARE) > self._attempt.claim.deadline - now
 
     def run_in_thread(self, step: Step, function: Callable[[], Any]) -> Future[Any]:
-        """Run the synchronous function of a new `once` step in a thread. The slot stays occupied until it returns."""
+        """Run the synchronous function of a `task.once()` step in a thread."""
 
         def run() -> None:
             try:
@@ -206,12 +207,13 @@ class Replay:
             finally:
                 self._attempt.has_thread = False
 
+        # The slot stays occupied until the function returns.
         self._attempt.has_thread = True
         self._function = self._slot_threads.submit(contextvars.copy_context().run, run)
         return self._function
 
     def store(self, step: Step) -> Future[None]:
-        """Start storing the return value of a new `once` step. When the future completes, `step.items` is set."""
+        """Start storing the return value of a `task.once()` step, and return a future for that write."""
         if step.storing is None:
             step.storing = self._submit(self._store, step)
         return step.storing
@@ -238,10 +240,9 @@ class Replay:
         step.items = [StepItem(new.number, 0, new.kind, new.function, value=new.value)]
 
     def finish(self, *, has_returned: bool) -> Waits:
-        """Complete the last `once` step after the handler has ended, regardless of how the handler ended.
+        """Wait for any unfinished `task.once()` step after its handler has ended, and store the step's result.
 
-        This waits for the step's function and stores its return value. The caller must wait for each yielded future,
-        and ignore any exception from it.
+        This generator yields futures. The caller must wait for each one, and ignore its exceptions.
         """
         self._has_ended = True
         if self.waits_for is None:
@@ -261,21 +262,20 @@ class Replay:
                 self._stored.reach_end()
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
-        """Return the notes to store about this run's steps, and drop the references to the run's exceptions.
-
-        `raised` is the exception that ended the run, if any. If it is a step's own CallFailed, not wrapped in another
-        exception, `anew_after` is the number of that step. Later cleanup steps then get a note that makes a retry take
-        them again.
-        """
+        """Return the annotations to store about the handler's steps, such as which of them were cleanup steps."""
         notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
             self._warn(warnings)
+        # `raised` is the exception that ended the run, if any.
         ending = set(map(id, (*chain_of(raised, "__context__", "__cause__"), *self._last_handled)))
         for number, (step, is_marked) in self._possible_cleanups.items():
             if any(id(error) in ending for error in step.handled) != is_marked:
                 notes.append(StepNote(number, Note.UNMARKED if is_marked else Note.MARKED))
+            # If `raised` is a step's own CallFailed, not wrapped in another exception, `anew_after` is the number of
+            # that step. Later cleanup steps get a note that makes a retry take them again.
             if number > (anew_after or number) and (step.may_be_cleanup or anew_after in failed_steps(step.handled)):
                 notes.append(StepNote(number, Note.CLEANUP))
+        # Drop the references to the run's exceptions.
         self._possible_cleanups = {}
         self._last_handled = []
         self._once = None
@@ -289,9 +289,9 @@ class Replay:
         logger.warning("%s", printable(text))
 
     def skip_stored(self) -> list[list[StepItem]]:
-        """Return all stored steps and skip past them, so that the next step is a new one.
+        """Return all of the task's stored steps and skip past them, so that the next step is a new one.
 
-        This is for coding agents, which resume their session instead of replaying it.
+        Coding agents use this, because they resume their saved session instead of replaying their steps.
         """
         with self.guarded():
             for future in self._load():
@@ -310,17 +310,15 @@ class Replay:
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Record `error` as the run's failure, and raise Suspended to end the run.
-
-        The handler never sees the error itself. Otherwise it could branch on something that a replay cannot reproduce.
-        """
+        """Record an error as the attempt's failure, and raise Suspended to stop the handler."""
         if self.error is None and self.waits_for is None:
             self.error = error
+        # The handler must not see the error itself, or it could branch on something that a replay cannot reproduce.
         raise handlers.Suspended from None
 
     @contextmanager
     def guarded(self, *, is_users_code: bool = False) -> Iterator[None]:
-        """Wrap part of a step's execution, so that any exception inside the `with` block ends the run."""
+        """Stop the handler if the step code inside this `with` block raises any exception."""
         if self.error is not None or self.waits_for is not None or self._has_ended:
             raise handlers.Suspended
         try:
@@ -357,7 +355,7 @@ class Replay:
             self._stored = StoredSteps(reading.result())
 
     def _load_large_values(self, items: list[StepItem]) -> Waits:
-        """Load the values that were omitted from a step's items because they were too large."""
+        """Load the step results that were too large to be fetched together with the list of stored steps."""
         number = items[0].step
         if not _has_all_values(items):
             yield (reading := self._submit(self._with_retries, lambda: self._read(number)))
@@ -372,30 +370,28 @@ class Replay:
         return self._queue.runtime.steps(claim, number)
 
     def _submit(self, function: Callable[..., R], *arguments: Any) -> Future[R]:
-        """Submit a database call to a thread pool.
-
-        A handler that has a connection checked out gets a spare thread instead of the shared pool. It may hold a lock,
-        and would deadlock if its call were queued behind steps that are waiting for that lock.
-        """
+        """Submit a database call to a thread pool."""
+        # A handler with a checked-out connection gets a spare thread. It may hold a lock, and would deadlock if its
+        # call were queued behind steps that are waiting for that lock.
         return (self._spare_threads if has_connection(self._attempt) else self._threads).submit(function, *arguments)
 
     def _check_own_lock(self) -> None:
-        """Fail the task if a step is waiting for a lock while its own handler has a transaction open.
+        """Fail the task if one of its steps waits for a lock while the handler has its own transaction open.
 
-        The handler would never release such a lock. Only transactions on SQLAlchemy connections can be detected, so a
-        warning is logged if none is found.
+        The handler might hold that lock itself, which would be a deadlock.
         """
         task = self._attempt.claim.task_id[:12]
         runtime = self._queue.runtime
         if has_transaction_on(self._attempt, None if runtime.is_service else runtime.url):
             logger.warning("Warning: Task %s fails: %s. %s", task, OWN_LOCK, CLOSE_IT)
             raise handlers.Failed(OWN_LOCK, CLOSE_IT, retryable=False)
+        # Only transactions on SQLAlchemy connections can be detected, so warn even though none was found.
         if not self._has_warned_of_lock:
             self._has_warned_of_lock = True
             logger.warning("Warning: Task %s: a step waits for a lock. Check that its handler does not hold it.", task)
 
     def _with_retries(self, call: Callable[[], R]) -> R:
-        """Run a database call, retrying until the database is available. The keeper thread logs the outage."""
+        """Run a database call, retrying until the database is available."""
         attempt = self._attempt
         while True:
             try:
@@ -409,7 +405,10 @@ class Replay:
 
 
 def current_replay() -> Replay:
-    """Return the `Replay` of the running handler, creating it if necessary. Raises Misconfigured outside a worker."""
+    """Return the `Replay` object that executes the running handler's steps, creating it if necessary.
+
+    Raises Misconfigured outside a worker.
+    """
     attempt = handlers.current.get()
     if not isinstance(attempt, Attempt):
         raise Misconfigured("Only a handler that a worker runs can take steps.")
@@ -429,7 +428,7 @@ def value_of(item: StepItem) -> Any:
 
 
 def outcome_of(item: StepItem) -> dict[str, Any]:
-    """Return a call's task id, state, and result or failure reason as a dict, to pass to a program or an agent."""
+    """Return a child task's id, state, and result or failure reason as a dict, for an external program or agent."""
     name = "result" if item.state == states.DONE else "reason"
     comment = {} if item.comment is None else {"comment": item.comment}
     return {"task_id": item.task_id, "state": item.state, name: json.loads(item.value or "")} | comment
@@ -440,9 +439,6 @@ def _has_all_values(items: Sequence[StepItem]) -> bool:
 
 
 def _retry_argument(claim: Claim) -> str:
-    """Return the task id to show in a suggested `recovery retry` command.
-
-    A task that was created by `task.call` can only be retried through its root request. Its claim does not contain that
-    request's id, so the placeholder "REQUEST" is returned.
-    """
+    """Return the task id to show in a suggested `recovery retry` command."""
+    # A child task can only be retried through its root request. Its claim lacks that id, so use a placeholder.
     return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]

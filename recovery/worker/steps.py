@@ -51,12 +51,10 @@ class CallOptions(TypedDict, total=False):
 
 @dataclass
 class _Run:
-    """The state shared by a handler's `task` object and the copies that `task.named()` returns.
-
-    `place` identifies the thread or asyncio task in which the handler runs.
-    """
+    """The state shared by a handler's `task` argument and the copies that `task.named()` returns."""
 
     replay: Replay
+    # The thread or asyncio task in which the handler runs.
     place: object
     is_in_step: bool = False
     outer_errors: set[int] = field(default_factory=lambda: set(map(id, chain_of(sys.exception(), "__context__"))))
@@ -68,10 +66,9 @@ class _Run:
 
     @contextmanager
     def one_step(self, *, is_in_place: bool = True) -> Iterator[None]:
-        """Mark a step as in progress during a `with` block.
+        """Mark a workflow step as in progress during a `with` block, and fail the task if steps overlap.
 
-        The run fails if another step is already in progress, if `is_in_place` is false because the step was taken from
-        another thread, or if the handler returns before the block exits.
+        The task also fails if the step runs in the wrong thread, or if the handler returns before the step ends.
         """
         overlap = handlers.Failed(OUT_OF_ORDER, retryable=False)
         if self.is_in_step or not is_in_place:
@@ -119,9 +116,9 @@ class _BaseSteps:
 class Steps(_BaseSteps):
     """The `task` argument of a handler, whose methods are durable steps.
 
-    A step that has to wait ends the current run and frees the slot. After the wait, the handler runs again from the
-    top, and completed steps return their stored results immediately. So put side effects, and anything that can vary
-    between runs, in `once` or in a call: write `task.once(time.time)`, not `time.time()`.
+    A step that has to wait suspends the task and frees its slot. After the wait, the handler runs again from the top,
+    and completed steps return their stored results immediately. So put side effects, and anything that can vary between
+    runs, in `task.once()` or in a child task: write `task.once(time.time)`, not `time.time()`.
     """
 
     def __init__(self, replay: Replay, place: Callable[[], object] = threading.get_ident) -> None:
@@ -129,11 +126,11 @@ class Steps(_BaseSteps):
         self._place = place
 
     def call(self, to: str | Message, payload: Payload | None = None, **options: Unpack[CallOptions]) -> Any:
-        """Send a task to the queue `to`, wait for it, and return its result. Raises CallFailed if it does not succeed.
+        """Send a child task to a queue, wait for it, and return its result. Raises CallFailed if it does not succeed.
 
-        Instead of `to` and `payload`, you can pass a `Message`, such as `function.message(...)`. The options are
+        Pass either the queue's name and a payload, or a `Message` such as `function.message(...)`. The options are
         `priority`, `max_attempts`, `delay`, `run_at`, `expires_in`, `deadline`, `title` and `keep`, as in `Queue.send`.
-        A call never outlives the deadline of its caller.
+        A child task never outlives its parent's deadline.
         """
         return value_of(self._take(partial(self._wanted_call, to, payload, options))[0])
 
@@ -177,10 +174,11 @@ class Steps(_BaseSteps):
         expires_in: Duration | None = None,
         with_comment: bool = False,
     ) -> str | tuple[str, str | None]:
-        """Ask a person a question, wait, and return the answer: one of up to 32 `choices`, or free text without them.
+        """Ask a person a question, wait, and return the answer.
 
-        With `with_comment`, return `(answer, comment)`, where the comment may be None. Raises CallFailed if the
-        question is cancelled, or is not answered within `expires_in` seconds.
+        The answer is one of the `choices` (at most 32), or free text if you give no choices. With `with_comment=True`,
+        return `(answer, comment)`, where the comment may be None. Raises CallFailed if the question is cancelled, or is
+        not answered within `expires_in` seconds.
         """
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return _answer_of(self._take(wanted), with_comment=with_comment)
@@ -194,16 +192,16 @@ class Steps(_BaseSteps):
     ) -> tuple[str, dict[str, Any]]: ...
 
     def wait_for(self, name: str | Sequence[str], *, sender: str, expires_in: Duration | None = None) -> Any:
-        """Wait until `sender` emits the event `name` to this task's queue, and return the event's payload.
+        """Wait until the given sender emits a named event to this task's queue, and return the event's payload.
 
-        An event that was emitted before the wait also counts. Given a list of up to 32 names, return `(name, payload)`
-        of the first event to arrive. Raises CallFailed if no event arrives within `expires_in` seconds.
+        An event that was emitted before the wait also counts. You can pass a list of up to 32 names, to get `(name,
+        payload)` for the first event that arrives. Raises CallFailed if no event arrives within `expires_in` seconds.
         """
         wanted = partial(wanted_steps.wait_for, self._name, name, sender, expires_in, self._run.replay.settings)
         return _event_of(self._take(wanted), with_name=not isinstance(name, str))
 
     def sleep(self, seconds: Duration) -> None:
-        """Wait for `seconds` without occupying a slot."""
+        """Suspend the task for the given number of seconds, leaving the worker free to run other tasks."""
         self._take(partial(wanted_steps.sleep, self._name, seconds))
 
     def once(self, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
@@ -241,11 +239,11 @@ class AsyncSteps(_BaseSteps):
     def call(
         self, to: str | Message, payload: Payload | None = None, **options: Unpack[CallOptions]
     ) -> Coroutine[Any, Any, Any]:
-        """See `Steps.call`."""
+        """Send a child task to a queue, wait for it, and return its result. See `Steps.call`."""
         return self._begin(partial(self._wanted_call, to, payload, options), lambda items: value_of(items[0]))
 
     def call_all(self, messages: Iterable[Message]) -> Coroutine[Any, Any, list[Any]]:
-        """See `Steps.call_all`."""
+        """Send several child tasks, wait until all have ended, and return their results. See `Steps.call_all`."""
         if not (listed := _bounded_list(messages)):
             return asyncio.sleep(0, [])
         wanted = partial(wanted_steps.call, self._name, listed, self._run.replay.settings)
@@ -282,7 +280,7 @@ class AsyncSteps(_BaseSteps):
         expires_in: Duration | None = None,
         with_comment: bool = False,
     ) -> Coroutine[Any, Any, str | tuple[str, str | None]]:
-        """See `Steps.ask`."""
+        """Ask a person a question, wait, and return the answer. See `Steps.ask`."""
         wanted = partial(wanted_steps.ask, self._name, person, question, choices, expires_in, self._run.replay.settings)
         return self._begin(wanted, partial(_answer_of, with_comment=with_comment))
 
@@ -299,16 +297,19 @@ class AsyncSteps(_BaseSteps):
     def wait_for(
         self, name: str | Sequence[str], *, sender: str, expires_in: Duration | None = None
     ) -> Coroutine[Any, Any, Any]:
-        """See `Steps.wait_for`."""
+        """Wait for an event, and return its payload. See `Steps.wait_for`."""
         wanted = partial(wanted_steps.wait_for, self._name, name, sender, expires_in, self._run.replay.settings)
         return self._begin(wanted, partial(_event_of, with_name=not isinstance(name, str)))
 
     def sleep(self, seconds: Duration) -> Coroutine[Any, Any, None]:
-        """See `Steps.sleep`."""
+        """Suspend the task for the given number of seconds. See `Steps.sleep`."""
         return self._begin(partial(wanted_steps.sleep, self._name, seconds), lambda _: None)
 
     def once(self, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, Any]:
-        """See `Steps.once`. A coroutine function is awaited, and a synchronous function runs in a thread."""
+        """Call a function and store its result, so that replays do not call it again. See `Steps.once`.
+
+        A coroutine function is awaited, and a synchronous function runs in a thread.
+        """
         call = partial(function, *args, **kwargs)
 
         def wanted() -> WantedStep:
@@ -322,16 +323,14 @@ class AsyncSteps(_BaseSteps):
         result: Callable[[list[StepItem]], R],
         function: Callable[[], Any] | None = None,
     ) -> Coroutine[Any, Any, R]:
-        """Return a coroutine that executes a step, and make the run fail if the handler never awaits it.
-
-        Without this check, a forgotten `await` would silently skip the step, which might be a question to a person.
-        """
+        """Return a coroutine that executes a workflow step. The task fails if the handler never awaits it."""
         replay = self._run.replay
         failures = self._run.handled_errors()
         if replay.unfinished is not None:
             replay.fail(replay.unfinished)
         # If the handler has a synchronous decorator, its asyncio task did not exist when this object was created.
         self._run.place = self._run.place or _asyncio_task()
+        # A forgotten `await` would otherwise silently skip the step, which might be a question to a person.
         replay.unfinished = handlers.Failed(NOT_AWAITED, retryable=False)
 
         async def take() -> R:
@@ -394,5 +393,5 @@ def _asyncio_task() -> object:
 
 
 def _bounded_list(messages: Iterable[Message]) -> list[Message]:
-    """Convert messages to a list of at most `BATCH_MAX + 1` items, which is enough to detect an oversized batch."""
+    """Convert an iterable of messages to a list, reading at most one more message than a batch may contain."""
     return list(islice(messages, BATCH_MAX + 1))

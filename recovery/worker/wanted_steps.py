@@ -1,8 +1,7 @@
-"""Builds a `WantedStep` from the arguments of each `task` method, to be looked up among the stored steps.
+"""Converts calls such as `task.sleep()` to step descriptions, which are then matched against the stored steps.
 
-Each function raises InvalidEnvelope for invalid arguments, but validates only the arguments that identify the step.
-Options are validated later, and only if the step is new, because a time that was valid in the first run may be in the
-past during a replay.
+Only the arguments that identify a step are validated here, and invalid ones raise InvalidEnvelope. Options are
+validated later, and only for new steps, because an originally valid time may be in the past during a replay.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from recovery.storage.settings import Settings
 
 
 def call(name: str | None, messages: Sequence[Message], settings: Settings, *, is_single: bool = False) -> WantedStep:
-    """Return a step that calls other tasks. `is_single` is true for `task.call` and false for `task.call_all`."""
+    """Describe the workflow step for `task.call()` or `task.call_all()`, which run child tasks."""
     if any(type(message) is not Message for message in messages):
         raise InvalidEnvelope("messages must contain only Message objects.", field="messages")
     return WantedStep(
@@ -39,7 +38,7 @@ def call(name: str | None, messages: Sequence[Message], settings: Settings, *, i
 def ask(
     name: str | None, person: str, question: str, choices: object, expires_in: Duration | None, settings: Settings
 ) -> WantedStep:
-    """Return the step that asks a person."""
+    """Describe the workflow step for `task.ask()`, which asks a person a question."""
     message = new_steps.question_message(person, question, choices, expires_in)
     return WantedStep(
         StepKind.ASK,
@@ -53,7 +52,7 @@ def ask(
 def wait_for(
     name: str | None, events: str | Sequence[str], sender: str, expires_in: Duration | None, settings: Settings
 ) -> WantedStep:
-    """Return the step that waits for an event."""
+    """Describe the workflow step for `task.wait_for()`, which waits for an event."""
     payload = wait_payload(events, sender)
     content = wait_content(payload)
     return WantedStep(
@@ -66,7 +65,7 @@ def wait_for(
 
 
 def sleep(name: str | None, seconds: Duration) -> WantedStep:
-    """Return the step that sleeps."""
+    """Describe the workflow step for `task.sleep()`."""
     seconds = as_seconds(seconds)
     return WantedStep(
         StepKind.SLEEP,
@@ -79,10 +78,7 @@ def sleep(name: str | None, seconds: Duration) -> WantedStep:
 
 
 def once(name: str | None, function: str, arguments: str, settings: Settings, *, is_strict: bool = False) -> WantedStep:
-    """Return the step for `task.once`, which runs a function.
-
-    With `is_strict`, an unnamed step must have the same arguments as the stored step that it replays.
-    """
+    """Describe the workflow step for `task.once()`, which runs a function and stores its result."""
 
     def build(_: str, number: int) -> NewStep:
         new_steps.check_number(number, settings)
@@ -90,6 +86,7 @@ def once(name: str | None, function: str, arguments: str, settings: Settings, *,
 
     step = WantedStep(StepKind.ONCE, _checked_name(name), [function], lambda: [function], build, arguments)
     step.may_change = True
+    # If this is set, an unnamed step must have the same arguments as the stored step that it replays.
     step.has_strict_arguments = is_strict
     return step
 

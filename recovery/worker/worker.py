@@ -135,9 +135,9 @@ class Worker(FormerWorkerMethods):
         self.on_stuck = on_stuck
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Run tasks until a stop signal arrives or `stop` is called.
+        """Run tasks until a stop signal arrives or `stop()` is called.
 
-        With `drain`, return when no task is open. With `once`, run at most one task.
+        With `drain=True`, return when no task is open. With `once=True`, run at most one task.
         """
         with handling_stop_signals(self._on_signal):
             self._run_in_own_loop(drain=drain, once=once)
@@ -201,7 +201,10 @@ class Worker(FormerWorkerMethods):
             await call_hooks([self._stop_hooks.popleft()])
 
     def call_stop_hooks_now(self) -> None:
-        """Run the `on_stop` hooks and wait briefly for them. Call from another thread before killing the process."""
+        """Run the `on_stop` hooks just before the process is killed, and wait briefly for them to finish.
+
+        Call this method from a thread other than the worker's.
+        """
         if not self._stop_hooks:
             return
         for attempt in self.execution_state.run.attempts.copy():
@@ -274,7 +277,7 @@ class Worker(FormerWorkerMethods):
         return self.store([(claim, endings.of_interruption(claim, interruption))])[0]
 
     def store(self, ended: Sequence[tuple[Claim, Ending]]) -> list[Outcome]:
-        """Deprecated: `recovery work` now calls `store_endings` to store the outcomes of a process that died."""
+        """Deprecated: use `store_endings` to store the task outcomes of a worker process that died."""
         return store_endings(self.queue, ended, self.execution_state.owner)
 
 

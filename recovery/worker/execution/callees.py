@@ -17,7 +17,7 @@ from recovery.model.workflows.approvals import ApprovalRequirement
 class Callee:
     """A handler or a task function, together with options such as its timeout and backoff.
 
-    The constructor raises Misconfigured if a payload annotation is a type that JSON cannot be converted to.
+    The constructor raises Misconfigured if JSON payloads cannot be converted to the handler's annotated type.
     """
 
     has_left_transaction = False
@@ -56,14 +56,11 @@ class Callee:
             self._is_session_first = first == "session" or second == "claim"
 
     def unknown_parameter(self, claim: Claim) -> str | None:
-        """Return the name of an argument in the payload that this version of the function does not accept, or None."""
+        """Return the name of an argument in a task's payload that the task function does not accept, or None."""
         return None if self._function is None else self._function._unknown_parameter(claim.payload)
 
     def call(self, claim: Claim, new_steps: Callable[[Callee], object], session: object = None) -> Any:
-        """Parse a task's payload, and call the handler or task function with it.
-
-        `new_steps` creates the `task` argument for a handler that takes steps.
-        """
+        """Parse a task's payload, and call the handler or task function with it."""
         try:
             payload = claim.payload if self._parse is None else self._parse(claim.payload)
         except MismatchError as mismatch:
@@ -81,7 +78,7 @@ class Callee:
 
 
 def _payload_parser(handler: handlers.Handler) -> Callable[[Any], Any] | None:
-    """Return the function that converts a payload to the handler's annotation, or None if it takes any payload."""
+    """Return a function that converts JSON payloads to the handler's annotated type, or None if none is needed."""
     annotation = next(iter(signature_of(handler).parameters.values())).annotation
     if get_origin(annotation) is dict:  # The dict's type arguments do not have to be resolvable.
         return None

@@ -23,14 +23,14 @@ from recovery.worker.loop import logger
 
 
 def enter(arounds: Sequence[Around], stack: ExitStack, attempt: Attempt) -> None:
-    """Enter the `App.around` context managers for a synchronous handler, and push them onto `stack`."""
+    """Enter the `App.around` context managers for a synchronous handler, and push them onto an `ExitStack`."""
     with _recording_errors(attempt):
         for around in arounds:
             stack.enter_context(_NonSuppressing(_checked_sync_manager(around()), attempt))
 
 
 async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt: Attempt) -> None:
-    """Enter the `App.around` context managers for an async handler, and push them onto `stack`."""
+    """Enter the `App.around` context managers for an async handler, and push them onto an `AsyncExitStack`."""
     with _recording_errors(attempt):
         for around in arounds:
             if isinstance(manager := around(), AbstractAsyncContextManager):
@@ -40,14 +40,14 @@ async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt:
 
 
 def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Raise `error` inside the `App.around` context managers, and return the context variables that they set.
+    """Simulate a failing handler by raising an exception inside the `App.around` context managers.
 
-    This simulates a failing handler. A context manager that raises on entry is skipped, because it may depend on an
-    `on_start` hook or on a real attempt.
+    Return the context variables that those context managers set.
     """
     variables = copy_context()
     with suppress(Exception), ExitStack() as stack:
         for around in arounds:
+            # Skip a context manager that raises on entry. It may depend on an `on_start` hook or on a real attempt.
             with suppress(Exception):
                 enter([around], stack, attempt)
         variables = copy_context()
@@ -57,9 +57,9 @@ def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseExcepti
 
 
 async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Raise `error` inside the `App.around` context managers, and return the context variables that they set.
+    """Simulate a failing async handler by raising an exception inside the `App.around` context managers.
 
-    This is the version of `pass_through` for async handlers.
+    Return the context variables that those context managers set.
     """
     variables = copy_context()
     with suppress(Exception):
@@ -74,13 +74,11 @@ async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error:
 
 
 def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:
-    """Log the exceptions from `App.around` context managers that would otherwise go unreported.
-
-    `deciding` is the exception that determined the attempt's outcome, which is normally reported as the failure
-    instead. A suspension or an interruption takes precedence over a context manager's exception.
-    """
+    """Log the exceptions from `App.around` context managers that would otherwise go unreported."""
     errors, attempt.hook_errors = attempt.hook_errors, ()
     for error in errors:
+        # `deciding` determined the attempt's outcome, so it is normally reported as the failure instead. A suspension
+        # or an interruption takes precedence over a context manager's exception.
         if error is not deciding or attempt.has_sent_commit or attempt.has_own_finish:
             task = attempt.claim.task_id[:12]
             logger.warning("Warning: Task %s: an app.around context manager raised %s.", task, handlers.origin(error))

@@ -1,4 +1,4 @@
-"""Detects changes to ORM objects that were detached from a task's session, which would be lost (clause 4.26)."""
+"""Detects lost writes: changes to ORM objects after they were detached from a task's session (clause 4.26)."""
 
 from __future__ import annotations
 
@@ -32,30 +32,28 @@ class DetachedObjects:
             self._accept(state)
 
     def accept_copied(self, instances: Iterable[object]) -> None:
-        """Mark the changes to these objects as saved, because `merge` or a bulk save copied them into a session.
-
-        This also applies to the related objects that a merge cascades to.
-        """
+        """Mark detached ORM objects as saved, because `Session.merge()` or a bulk save copied them into a session."""
         for instance in instances if self._states else ():
             state: Any = sa.inspect(instance)
             self._accept(state)
+            # A merge also copies the related objects that it cascades to.
             for _, _, related_state, _ in state.mapper.cascade_iterator("merge", state):
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Mark a detached object's changes as saved if another session just flushed a copy with the same changes."""
+        """Mark detached ORM objects as saved if another session just flushed copies of them with the same changes."""
         by_key = {sa.inspect(copy).key: sa.inspect(copy) for copy in copies} if self._states else {}
         for state in self._states.copy() if by_key else ():
             if state.key in by_key and state.object is not None and _has_changes_of(by_key[state.key], state):
                 self._accept(state)
 
     def accept_all(self) -> None:
-        """Ignore all changes made so far, because the function discarded them deliberately with a rollback."""
+        """Ignore all changes to detached ORM objects so far, because the task function deliberately rolled back."""
         for state in self._states.copy():
             self._accept(state)
 
     def changed_class(self) -> str | None:
-        """Return the class name of an object that was changed and is still detached, if there is one."""
+        """Return the class name of a detached ORM object with unsaved changes, or None if there is none."""
         return next((state.class_.__name__ for state in self._states.copy() if self._has_lost_change(state)), None)
 
     def _accept(self, state: InstanceState[Any]) -> None:
@@ -75,13 +73,11 @@ class DetachedObjects:
 
 
 def _has_changes_of(copy: InstanceState[Any], original: InstanceState[Any]) -> bool:
-    """Whether a merged copy of an ORM object contains all changes that were made to the original.
-
-    Columns are compared by value. A relationship only has to be modified in both objects, because the copy's related
-    objects are copies too.
-    """
+    """Whether a merged copy of an ORM object contains all changes that were made to the original."""
     changed = [attribute.key for attribute in original.attrs if attribute.history.has_changes()]
     columns = [key for key in changed if key in original.mapper.column_attrs]
+    # Compare columns by value. A relationship only has to be modified in both objects, because the copy's related
+    # objects are copies too.
     has_values = [copy.dict.get(key) for key in columns] == [original.dict.get(key) for key in columns]
     return has_values and all(copy.attrs[key].history.has_changes() for key in changed if key not in columns)
 

@@ -29,32 +29,33 @@ class Failure:
 
 
 class Failures:
-    """Tracks the failures that a worker must report to its `on_failure` hooks during one run.
+    """Tracks the task failures that a worker must report to the `on_failure` hooks.
 
-    Most failures are reported in the attempt's slot, while its claim is still valid. "Late" failures are discovered
-    only when the outcome is stored, for example if the database rejects a result.
+    Most failures are reported as soon as the handler ends. A failure is "late" if it is discovered only when the
+    outcome is stored, for example because the database rejects the result.
     """
 
     def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
         self._queue = queue
         self._now = now
         self._was_final: dict[Attempt, bool] = {}
-        """The `is_final` value that the hooks received, for each reported attempt whose ending is not stored yet."""
+        """The `is_final` value that the hooks received, for each reported attempt whose outcome is not stored yet."""
         self._in_doubt: dict[Attempt, BaseException] = {}
         self._contexts: dict[Attempt, Context | None] = {}
         self._late: deque[Failure] = deque()
 
     def keep_context(self, attempt: Attempt, variables: Context | None) -> None:
-        """Save an attempt's context variables for the failure hooks, in case storing its outcome fails the task."""
+        """Save an attempt's context variables, in case the `on_failure` hooks have to be called for it later."""
         self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Return the claim to pass to the failure hooks, or None if they should not be called now.
+        """Decide whether to call the `on_failure` hooks before an attempt's outcome is stored.
 
-        They are not called if the attempt did not fail, or if the outcome of its session's commit is still unknown.
+        Return the claim to pass to the hooks, or None if they should not be called now.
         """
         if ending.update is None:
             return None
+        # It is still unknown whether the session's commit succeeded.
         if attempt.has_sent_commit:
             self._in_doubt[attempt] = error
             return None
@@ -65,14 +66,12 @@ class Failures:
         return replace(attempt.claim, is_final=is_final)
 
     def _decide_if_final(self, attempt: Attempt, update: Update) -> bool:
-        """Return whether an update will fail its task permanently.
-
-        This also sets the update's retry delay, so that the database reaches the same conclusion.
-        """
+        """Return whether an attempt's outcome will fail its task permanently, with no further retry."""
         claim = attempt.claim
         settings = self._queue.settings
         if update.action is not Action.FAIL:
             return update.action is Action.RELEASE and update.began and claim.max_attempts == 1
+        # Fix the retry delay now, so that the database reaches the same conclusion.
         if update.delay is None and not self._queue.runtime.is_service:  # A service applies its own backoff.
             update.delay = settings.backoff_seconds(claim.attempt)
         database_time = claim.lease_until - settings.lease_seconds + self._now() - attempt.renewed_at
@@ -82,14 +81,12 @@ class Failures:
         return claim.is_last_attempt or not update.retryable
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Queue a call of the failure hooks if the stored outcome is a failure that they have not seen yet.
-
-        This includes a failure that was reported as retryable but turned out to be final.
-        """
+        """Queue a call of the `on_failure` hooks if a task's stored outcome is a failure that is not yet reported."""
         was_final = self._was_final.pop(attempt, None)
         error = self._in_doubt.pop(attempt, None)
         context = self._contexts.pop(attempt, None)
         is_final = outcome.state == states.FAILED
+        # This includes a failure that was reported as retryable but turned out to be final.
         if (is_final and not was_final) or (outcome.kind is Kind.FAILED and was_final is None):
             error = handlers.Failed(outcome.error or outcome.state) if error is None else error
             self._late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
@@ -102,24 +99,27 @@ class Failures:
         self._late.append(Failure(error, _with_message(self._queue, claim)))
 
     def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
-        """Queue a call of the failure hooks for each task that failed because its request had spent its budget."""
+        """Queue a call of the `on_failure` hooks for each task that failed because its cost budget was spent."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
             self.add_without_attempt(handlers.Failed(task.reason), replace(bare, is_final=True))
 
     def has_late(self) -> bool:
-        """Whether any failures are still waiting to be reported to the hooks."""
+        """Whether any task failures are still waiting to be reported to the `on_failure` hooks."""
         return bool(self._late)
 
     def late(self) -> Iterator[Failure]:
-        """Remove and yield each failure that is still waiting to be reported to the hooks."""
+        """Remove and yield each task failure that is still waiting to be reported to the `on_failure` hooks."""
         with suppress(IndexError):
             while True:
                 yield self._late.popleft()
 
 
 def _with_message(queue: Queue, claim: Claim) -> Claim:
-    """Return the claim with its task's payload and options loaded from the database, or unchanged if that fails."""
+    """Return a claim with its task's payload and options loaded from the database.
+
+    If they cannot be loaded, return the claim unchanged.
+    """
     with suppress(RecoveryError):
         if (task := queue.task(claim.task_id)) is not None:
             names = ("payload", "sender", "deadline", "max_attempts", "key", "title", "received_at", "carried")

@@ -1,4 +1,4 @@
-"""The gate that a task passes before its handler is called: store its `max_attempts`, and check its approval."""
+"""The checks that run before a task's handler is called: storing its `max_attempts`, and verifying its approval."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add
 def guarded(
     route: Route | FunctionRoutes, person: str | None, valid_seconds: Duration | None
 ) -> Route | FunctionRoutes:
-    """Return the route with the worker's approval options filled in wherever the route does not set its own.
+    """Fill in a handler's missing approval options from the worker's options, and return the updated route.
 
     Raises Misconfigured if `approval_valid_seconds` is set without an approver.
     """
@@ -54,12 +54,10 @@ def _guarded_function(route: Route, person: str | None, valid_seconds: Duration 
 
 
 def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duration | None) -> None:
-    """Raise Misconfigured if the worker cannot request the approvals that its handlers require.
-
-    `valid_seconds` is the worker's `approval_valid_seconds` option.
-    """
+    """Raise Misconfigured if the worker cannot request the approvals that its handlers require."""
     people = sorted({callee.guard.person for callee in callees if callee.guard is not None})
     if not people:
+        # This is the worker's `approval_valid_seconds` option.
         if valid_seconds is not None:
             raise Misconfigured(NO_PERSON)
         return
@@ -74,14 +72,14 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
 
 
 def needs_gate(attempt: Attempt) -> bool:
-    """Whether an approval must be checked, or `max_attempts` must be stored, before the attempt's handler runs."""
+    """Whether the worker must check the task's approval or store its `max_attempts` before calling the handler."""
     return attempt.callee.guard is not None or _must_store_max_attempts(attempt)
 
 
 def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Store the function's `max_attempts` and check the task's approval, where necessary.
+    """Run the checks that precede a handler: store the task's `max_attempts` and verify its approval, if needed.
 
-    Return None if the handler may run. Otherwise return the ending to store instead of running it.
+    Return None if the handler may run. Otherwise return the outcome to store for the task.
     """
     problem = "The max_attempts of a task cannot be stored"
     try:
@@ -102,9 +100,10 @@ def _must_store_max_attempts(attempt: Attempt) -> bool:
 
 
 def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Store the task function's `max_attempts` in the task. Return an ending if the function must not run.
+    """Write a task function's `max_attempts` option to the task's row, before the function starts.
 
-    The value is stored before the function starts, so that it still applies if this worker dies (clause 4.27).
+    The limit then still applies if this worker dies (clause 4.27). Return None if the function may run, or else the
+    outcome to store for the task.
     """
     max_attempts = attempt.callee.max_attempts or 1
     if queue.runtime.is_service:
@@ -129,27 +128,25 @@ def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
 
 
 def _ending_without_approval(queue: Queue, attempt: Attempt, guard: ApprovalRequirement) -> Ending | None:
-    """Check whether the task is approved, and return the attempt's ending if it is not.
-
-    If it is approved, set `approval` on the claim and return None.
-    """
+    """Return the outcome to store for a task that is not approved, or None if the task is approved."""
     decision = _retry_until_answered(attempt, lambda: queue.runtime.decide_approval(replace(attempt.claim), guard))
     if decision is not None and decision.approval is None:
         kind = Kind.SUSPENDED if decision.state in states.TASK_OPEN else Kind.PERMANENT
         return Ending(kind, None, decision.reason, stored=Updated(decision.state, attempt.claim.fence))
     if decision is None or attempt.interruption is not None:
         return endings.released(attempt.claim, began=False)
+    # Let the handler see the approval.
     for claim in (attempt.handlers_claim, attempt.claim):
         set_fields(claim, approval=decision.approval)
     return None
 
 
 def _retry_until_answered(attempt: Attempt, ask: Callable[[], R | None]) -> R | None:
-    """Call `ask` repeatedly until it returns something other than None, and return that value.
+    """Repeat a database call until it returns a value other than None, and return that value.
 
-    This retries while a row is locked or the database is unavailable. The keeper thread logs any outage. Return None if
-    the attempt is interrupted or the worker stops first.
+    Return None if the attempt is interrupted or the worker stops first.
     """
+    # Retry while a row is locked or the database is unavailable. The keeper thread logs any outage.
     while not attempt.should_stop():
         try:
             if (answer := ask()) is not None:

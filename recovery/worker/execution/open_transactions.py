@@ -1,4 +1,4 @@
-"""Detects transactions that a handler leaves open when it ends (clause 4.25) or when it takes a step (11.6)."""
+"""Detects transactions that a handler leaves open when it ends or runs a workflow step (clauses 4.25, 11.6)."""
 
 from __future__ import annotations
 
@@ -38,9 +38,9 @@ _senders: Final[WeakKeyDictionary[SessionTransaction, ref[Attempt]]] = WeakKeyDi
 
 
 def watch_sessions() -> None:
-    """Install event listeners that track the transactions of all sessions, if the application imported the ORM.
+    """Install event listeners that track the transactions of all SQLAlchemy sessions, without modifying them.
 
-    The listeners do not modify any session or engine.
+    Do nothing unless the application has imported SQLAlchemy's ORM.
     """
     session_class = getattr(sys.modules.get("sqlalchemy.orm"), "Session", None)
     if session_class is not None and not sa.event.contains(session_class, "after_transaction_create", _on_begin):
@@ -65,7 +65,7 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
-    """Yield a callable that runs each hook, followed by callables that close the sessions that the hook used."""
+    """Yield callables that run each hook and then close any SQLAlchemy sessions that the hook used."""
     for hook in hooks:
         sessions: set[Session] = set()
         token = _hook_sessions.set(sessions)
@@ -76,7 +76,7 @@ def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Ite
 
 
 def expect_commit(session: Session) -> None:
-    """Record that the running handler sent a message in this session, so that a missing commit causes a warning."""
+    """Record that the running handler sent a message in a session, so the worker can warn if it is not committed."""
     attempt = handlers.current.get()
     transaction = session.get_transaction()
     # A session that is bound to a connection need not commit: the connection may do that.
@@ -107,19 +107,17 @@ def _on_rollback(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
-    """Stop tracking a transaction with sent messages, because it was committed or rolled back.
-
-    A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes the
-    warning about lost messages.
-    """
+    """Stop tracking a transaction in which a handler sent messages, because it was committed or rolled back."""
     attempt = sender() if (sender := _senders.pop(transaction, None)) else None
+    # A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes
+    # the warning about lost messages.
     if attempt is not None and attempt.uncommitted and (is_committed or not attempt.has_returned):
         attempt.uncommitted.discard(ref(transaction))
 
 
 @cache
 def watch_connections() -> None:
-    """Install an event listener that tracks the connections that handlers check out of any SQLAlchemy pool."""
+    """Install an event listener that tracks which SQLAlchemy connections each handler has checked out."""
     sa.event.listen(sa.Pool, "checkout", _on_checkout)
 
 
@@ -135,10 +133,8 @@ def has_connection(attempt: Attempt) -> bool:
 
 
 def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
-    """Whether the attempt's handler has an open transaction that may be on the database at `url`.
-
-    `url` is None if the worker connects through the HTTP service. In that case, any open transaction counts.
-    """
+    """Whether the attempt's handler has an open transaction that may be on the given database."""
+    # `url` is None if the worker connects through the HTTP service. In that case, any open transaction counts.
     return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))
 
 
@@ -165,10 +161,9 @@ def _is_in_transaction_on(driver: Any, url: sa.URL | None) -> bool:
 
 
 def check_left_open(attempt: Attempt) -> None:
-    """Log warnings about any transactions that a handler left open, and any sent messages that it did not commit.
+    """Log a warning if a handler left a transaction open, or sent messages without committing them.
 
-    The warning about an open transaction is logged once per handler. If a synchronous handler did not return normally,
-    its sessions are also rolled back.
+    If a synchronous handler did not return normally, also roll back its sessions.
     """
     callee = attempt.callee
     has_succeeded = attempt.has_returned and not (attempt.was_interrupted or attempt.lost_reason)

@@ -1,4 +1,7 @@
-"""Decides when a worker pauses a queue or a task function, and which tasks the pause delays (clauses 4.16, 4.17)."""
+"""Decides when a worker stops running a failing queue or task function for a while (clauses 4.16, 4.17).
+
+This works like a circuit breaker. The module also decides which tasks are delayed in the meantime.
+"""
 
 from __future__ import annotations
 
@@ -14,37 +17,38 @@ PUT_OFF_SECONDS: Final = 5.0
 PUT_OFF_SECONDS_MAX: Final = 600.0
 """The minimum and maximum delay for a task that the worker releases without running it."""
 SPACING_FACTOR: Final = 5
-"""Put-off retries are spaced this many claim durations apart, so claiming them takes a fifth of the worker's time."""
+"""Delayed retries are spaced this many claim durations apart, so claiming them takes a fifth of the worker's time."""
 SPACING_SECONDS_MIN: Final = 0.001
-"""The minimum spacing between put-off retries. It preserves their order, so that each gets a turn as the trial."""
+"""The minimum spacing between delayed retries. It preserves their order, so that each gets a turn as the trial."""
 SPACING_SECONDS_MAX: Final = 2.0
 SCATTERED_SECONDS: Final = 600.0
 FIRST_ERRORS_MAX: Final = 1_000
 
 
 class Spacing:
-    """Spreads out the times at which put-off retries become claimable again.
+    """Staggers the times at which delayed retries become claimable again.
 
-    During a pause, the worker claims retries only to release them again. One instance limits the time spent on that
-    across all of the worker's pauses.
+    While a worker has paused retries, it still claims them and then releases them with a delay. Staggering limits the
+    time that the worker spends on this.
     """
 
+    # One instance is shared by all of a worker's paused queues and functions.
     seconds = 0.0
     _reserved_until = -math.inf
 
     def measure(self, claim_seconds: float) -> None:
-        """Update the interval between put-off retries, based on how long it just took to claim one task."""
+        """Adjust the interval between delayed retries, based on how long it just took to claim one task."""
         self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:
-        """Reserve and return the next free time at which a put-off retry may become claimable again."""
+        """Reserve and return the next free time at which a delayed retry may become claimable again."""
         self._reserved_until = max(self._reserved_until, now) + self.seconds
         return self._reserved_until
 
 
 @dataclass
 class Health:
-    """Tracks the recent failures and the pause state of one queue or task function in this worker.
+    """Tracks the recent failures of one queue or task function, and whether this worker has paused it.
 
     All times are from the monotonic clock.
     """
@@ -66,9 +70,9 @@ class Health:
     trial_id: str | None = None
     """The task id of the retry that is running as a trial."""
     last_return_at: float = -math.inf
-    """The time at which the last retry that the current pause put off becomes claimable."""
+    """The time at which the last retry that the current pause delayed becomes claimable."""
     put_off_until: float = -math.inf
-    """Like `last_return_at`, but across all pauses. It is reset when the put-off retries are made claimable."""
+    """Like `last_return_at`, but across all pauses. It is reset when the delayed retries are made claimable."""
     postponed_until: float = -math.inf
     reason: str = ""
     unpauses: int | None = None
@@ -79,19 +83,19 @@ class Health:
         return self.is_failing or self.postponed_until > now
 
     def stopped_until(self) -> float:
-        """Return the time before which no task may start."""
+        """Return the time until which this worker starts no tasks of this queue or function."""
         return max(self.postponed_until, self.trial_at if self.holds_all else -math.inf)
 
     def delay_of_all(self, now: float) -> float:
-        """Return the delay in seconds for a task if the pause currently holds back all tasks, or 0 if it does not."""
+        """Return how many seconds to delay a task while its queue or function is fully paused, or 0 if it is not."""
         if self.stopped_until() > now or (self.holds_all and self.running):
             return within_put_off_limits(self.stopped_until() - now)
         return 0.0
 
     def admit_retry(self, claim: Claim, now: float, spacing: Spacing) -> float:
-        """Decide whether a retry may run now. Return 0 if it may, or else the number of seconds to delay it.
+        """Return 0 if a task's retry may run now, or else the number of seconds to delay it.
 
-        During a pause, one retry per `TRIAL_SECONDS` is allowed to run as a trial.
+        While retries are paused, one is occasionally allowed to run, to test whether the problem is fixed.
         """
         is_about_to_expire = claim.deadline - claim.available_at <= 2 * TRIAL_SECONDS
         has_other_cause = claim.task_id in self.first_errors and self.first_errors[claim.task_id] not in self.causes
@@ -110,41 +114,41 @@ class Health:
         return self.last_return_at - now
 
     def count_failure(self, claim: Claim, error: str | None, pause_after: int, now: float) -> bool:
-        """Record a failed attempt. Return whether enough different tasks have failed in a row to cause a pause.
-
-        Failed retries normally count, or else a worker that starts during an outage would use up all their attempts.
-        They do not count for a while after a few isolated failures, because the retries of unrelated bad records also
-        tend to fail in a row.
-        """
+        """Record a failed attempt. Return whether enough tasks failed in a row to pause the queue or function."""
         self.first_errors.pop(claim.task_id, None)
         if claim.attempt == 1:
             self.record_error(claim, error)
         elif self.is_failing:
             self.causes.add(error)
+        # Failed retries normally count, or else a worker that starts during an outage would use up all their attempts.
+        # They do not count for a while after a few isolated failures, because the retries of unrelated bad records also
+        # tend to fail in a row.
         counts = claim.attempt == 1 or now >= self.scattered_until
         if counts and len(self.failed_ids) < pause_after:
             self.failed_ids.add(claim.task_id)
         return len(self.failed_ids) >= pause_after
 
     def record_error(self, claim: Claim, error: str | None) -> None:
-        """Remember a task's error, so that a pause caused by a different error does not delay the task's retry."""
+        """Remember the error with which a task failed, so that a later decision to delay its retry can use it."""
+        # If a different error later pauses the retries, this task's retry is not delayed.
         self.first_errors[claim.task_id] = error
         if len(self.first_errors) > FIRST_ERRORS_MAX:
             del self.first_errors[next(iter(self.first_errors))]
 
     def end_trial(self, claim: Claim, now: float) -> bool:
-        """End the pause's trial run if this claim was the trial, and return whether it was.
+        """Finish a trial run, in which one task tests whether a paused queue or function works again.
 
-        The next trial may start immediately, unless the caller then counts this attempt as a failure.
+        Return False if the given claim does not belong to the trial task.
         """
         if claim.task_id != self.trial_id:
             return False
         self.trial_id = None
+        # The next trial may start immediately, unless the caller then counts this attempt as a failure.
         self.trial_at = now
         return True
 
     def pause_for_failures(self, now: float, error: str | None) -> None:
-        """Start a pause after repeated failures, or extend the current pause until the next trial."""
+        """Pause this queue or function after repeated failures, or keep it paused for longer."""
         count = f"{'At least ' if self.is_failing else ''}{len(self.failed_ids)}"
         self._begin_pause(now, f"{count} tasks have failed in a row, the last one with {error}.")
         self.causes.add(error)
@@ -153,18 +157,18 @@ class Health:
         self.trial_at = now + TRIAL_SECONDS
 
     def postpone(self, now: float, seconds: float, reason: str) -> None:
-        """Prevent all tasks of this queue or function from starting for `seconds`."""
+        """Prevent all tasks of this queue or function from starting for the given number of seconds."""
         self._begin_pause(now, reason)
         self.postponed_until = now + seconds
 
     def count_success(self, now: float) -> bool:
-        """Record a successful attempt. Return whether it ended a pause."""
+        """Record a successful attempt. Return True if this resumes a queue or function that failures had paused."""
         if self.failed_ids and not self.is_failing:
             self.scattered_until = now + SCATTERED_SECONDS
         return self._recover()
 
     def _recover(self) -> bool:
-        """Clear the recorded failures. Return whether they had caused a pause."""
+        """Clear the recorded failures. Return whether they had paused this queue or function."""
         was_failing = self.is_failing
         self.failed_ids.clear()
         self.causes.clear()
@@ -174,10 +178,8 @@ class Health:
         return was_failing
 
     def end_if_unpaused(self, unpauses: int, now: float) -> bool:
-        """End the pause if `unpause` was called for the queue after the pause began. Return whether it was.
-
-        `unpauses` is the queue's current count of `unpause` calls.
-        """
+        """Resume this paused queue or function if an operator has unpaused the queue. Return whether it resumed."""
+        # `unpauses` is the queue's current count of `unpause` calls.
         has_risen = self.unpauses is not None and unpauses > self.unpauses
         self.unpauses = unpauses
         if has_risen:
@@ -193,5 +195,5 @@ class Health:
 
 
 def within_put_off_limits(seconds: float) -> float:
-    """Clamp the delay of a released task to the range from `PUT_OFF_SECONDS` to `PUT_OFF_SECONDS_MAX`."""
+    """Clamp the delay of a postponed task to the allowed minimum and maximum."""
     return min(max(seconds, PUT_OFF_SECONDS), PUT_OFF_SECONDS_MAX)

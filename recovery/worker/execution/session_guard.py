@@ -1,6 +1,6 @@
 """Prevents a function with `session=True` from committing its session early or losing its changes unnoticed.
 
-A transaction with changes may be ended only by the worker's commit, or by the function's call of `session.rollback()`.
+Only the worker may commit the function's changes. The function may discard them with `session.rollback()`.
 """
 
 from __future__ import annotations
@@ -60,13 +60,10 @@ _COMMITS: Final = re.compile(rf"(?is){_COMMENTS}(?:COMMIT|END)\b")
 
 
 class SessionGuard:
-    """Monitors an attempt's session while its function runs, to detect forbidden commits and discarded changes.
+    """Monitors a task function's SQLAlchemy session, to detect forbidden commits and discarded changes.
 
-    For an AsyncSession, the guard monitors the underlying synchronous session.
-
-    A scoped_session creates a new session after `remove()`, and the guard monitors that session too. A scoped_session
-    also creates a session for each inner scope, such as a nested Flask context. The function may commit these inner
-    sessions, but must not leave uncommitted changes in them.
+    With a `scoped_session`, the guard also monitors any further sessions that it creates. The function may commit the
+    session of an inner scope, such as a nested Flask context, but must not leave uncommitted changes in it.
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
@@ -86,17 +83,15 @@ class SessionGuard:
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Stop monitoring. If the function raised an exception after it tried to commit, raise a permanent Failed.
-
-        The function may have replaced the guard's error with its own exception, but a retry would only try to commit
-        again.
-        """
+        """Stop monitoring the session. Fail the task permanently if its function tried to commit and then raised."""
         self._stop()
+        # The function may have replaced the guard's error with its own exception, but a retry would only try to commit
+        # again.
         if isinstance(error, Exception):
             self._check_commits()
 
     def flush_and_stop(self) -> Session:
-        """Flush the function's changes, stop monitoring, and return the session to commit.
+        """Flush the task function's changes, stop monitoring its session, and return the session to commit.
 
         Raises Failed if the function tried to commit, or if any of its changes would be lost.
         """
@@ -108,7 +103,8 @@ class SessionGuard:
         return session
 
     def notice(self, session: Session) -> None:
-        """Start monitoring a session that just began a transaction, if the function's scoped_session created it."""
+        """Start monitoring a new session if it belongs to the task function's `scoped_session`."""
+        # This is called when any session begins a transaction.
         if self._registry is None or not self._is_watching or session in self._inner or session in self.sessions():
             return
         if not self._registry.has():
@@ -125,20 +121,16 @@ class SessionGuard:
             )
 
     def notice_flush(self, session: Session) -> None:
-        """Mark changes to detached objects as saved when another session flushes copies of those objects.
-
-        A helper function may merge a detached object into its own session and store the changes there.
-        """
+        """Mark detached ORM objects as saved when another session flushes copies of them."""
+        # A helper function may merge a detached object into its own session and store the changes there.
         if session not in self.sessions():
             self._detached.accept_originals(session.dirty)
 
     def session_for_send(self) -> Session:
-        """Return the session in which the function's outgoing messages should be stored.
-
-        If the function called `remove()`, the session is registered with the scoped_session again, so that later
-        changes use the same session.
-        """
+        """Return the session in which to store the messages that the task function sends."""
         session = self.session()
+        # If the function called `remove()`, register the session with the scoped_session again, so that later changes
+        # use the same session.
         if self._registry is not None:
             with suppress(RuntimeError):  # This thread or task has no scope.
                 if self._current_scope() == self._scope and not self._registry.has():
@@ -146,9 +138,9 @@ class SessionGuard:
         return session
 
     def blocks_other_writers(self) -> bool:
-        """Whether the function has a transaction open on a single-writer database, such as SQLite.
+        """Whether the task function has a transaction open on a single-writer database, such as SQLite.
 
-        If so, a commit on another connection would either wait for the function or make the function fail.
+        A commit on another connection would then have to wait, or would make the function fail.
         """
         return backend_of(self.engine).has_one_writer and any(watched.has_begun() for watched in self._watched)
 
@@ -157,7 +149,7 @@ class SessionGuard:
         return [session for session, inner in self._inner.copy().items() if inner.is_unfinished()]
 
     def sessions(self) -> list[Session]:
-        """Return the function's original session, and any sessions that replaced it after `remove()`."""
+        """Return the task function's original session, and any replacements created after `scoped_session.remove()`."""
         return [watched.session for watched in self._watched] or [self._first]
 
     def session(self) -> Session:
@@ -196,7 +188,7 @@ class SessionGuard:
 
 
 class _WatchedSession:
-    """Instruments a session in order to track whether it has changes. Closing `stack` removes the instrumentation."""
+    """Instruments a SQLAlchemy session in order to track whether it has changes."""
 
     def __init__(self, session: Session, detached: DetachedObjects, stack: ExitStack) -> None:
         self.session = session
@@ -246,12 +238,10 @@ class _InnerSession(_WatchedSession):
     def __init__(
         self, session: Session, scope: object, detached: DetachedObjects, forget: Callable[[], object]
     ) -> None:
-        """Start monitoring the session.
-
-        `forget` is called when the session is closed without losing changes, so that the guard can drop it. A batch job
-        may open one scope per record, and the sessions would otherwise accumulate.
-        """
+        """Start monitoring the session of an inner scope, such as a nested Flask context."""
         super().__init__(session, detached, ExitStack())
+        # Called when the session is closed without losing changes, so that the guard can drop it. A batch job may open
+        # one scope per record, and the sessions would otherwise accumulate.
         self._forget = forget
         self._scope = scope
         self._outer_error = sys.exception()
@@ -322,17 +312,15 @@ class _OwnSession(_WatchedSession):
             _refuse(CLOSED if self._has_lost_changes else ENDED)
 
     def has_changes(self) -> bool:
-        """Whether the session has changes. This also asks the database, to catch writes not evident from the SQL."""
+        """Whether the session has uncommitted changes, including writes that only the database can detect."""
         return super().has_changes() or (self._is_connected() and self._has_written())
 
     def has_begun(self) -> bool:
-        """Whether the database driver has begun the session's transaction.
-
-        If a test bound the session to a connection, the test's transaction counts only after the session has written.
-        """
+        """Whether the database driver has begun the session's transaction."""
         connection = self._connection
         if connection is None or not self._is_connected() or not self.session.is_active:
             return False
+        # If a test bound the session to a connection, the test's transaction counts only after the session has written.
         if isinstance(self.session.bind, sa.Connection):
             return self.has_sent_write()
         return backend_of(connection).has_transaction(connection)
@@ -373,11 +361,8 @@ class _OwnSession(_WatchedSession):
             self._wrote_on = connection
 
     def _detect_ended_transaction(self) -> None:
-        """Detect whether the transaction ended without SQLAlchemy noticing.
-
-        That can happen through the raw driver connection, through a SQL statement, or through SQLite's automatic
-        rollback.
-        """
+        """Detect whether the session's transaction ended without SQLAlchemy noticing, for example through raw SQL."""
+        # The raw driver connection and SQLite's automatic rollback can also end it.
         if self.has_sent_write():
             self._has_ended |= not backend_of(self._wrote_on).has_transaction(self._wrote_on)
 

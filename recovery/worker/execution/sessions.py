@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 def with_sessions(route: Route | FunctionRoutes, default: SessionFactory | None) -> Route | FunctionRoutes:
-    """Return the route with each `session=True` replaced by the App's session factory.
+    """Return the task functions' configuration, with each `session=True` replaced by the App's session factory.
 
     Raises Misconfigured if a function needs that factory and the App has none.
     """
@@ -69,10 +69,9 @@ def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
 
 
 def own_flask_contexts() -> list[Around]:
-    """Return a list with an `around` hook that gives each attempt its own Flask application context.
+    """Return the hooks that give each attempt its own Flask application context, if the worker runs inside one.
 
-    The list is empty unless the worker runs inside such a context. Flask-SQLAlchemy keeps one session per context, so
-    without the hook all slots would share one session.
+    Flask-SQLAlchemy keeps one session per context, so concurrent tasks would otherwise share a session.
     """
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
@@ -92,16 +91,17 @@ class Sessions:
     """Opens a separate SQLAlchemy session for each attempt, and commits or closes it afterwards. Thread-safe."""
 
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
-        """Set up session handling for a worker. The `ending_of` callback validates and encodes a function's result."""
+        """Set up session handling for a worker."""
         _ping_at_checkout()
         self._queue = queue
+        # This callback validates and encodes a function's result.
         self._ending_of = ending_of
         self._checked_engines: WeakSet[sa.Engine] = WeakSet()
         self._in_use: set[Session] = set()
         self._lock = threading.Lock()
 
     def call(self, attempt: Attempt, new_session: SessionFactory, function: Callable[[Any], Any]) -> Any:
-        """Open a session, call `function(session)`, and commit the session together with the task's result.
+        """Call a task function with a new session, and commit its changes together with the task's result.
 
         For an async function, return a coroutine that does the same.
         """
@@ -182,14 +182,12 @@ class Sessions:
         return attempt.session_guard
 
     def _check(self, bind: sa.Engine | sa.Connection) -> None:
-        """Raise Misconfigured unless the engine uses the queue's database with a supported isolation level.
-
-        The check uses a separate connection, so that the session does not hold one while its function does slow work.
-        """
+        """Raise Misconfigured unless a session's engine uses the queue's database and a supported isolation level."""
         transactions = database_runtime(self._queue).transactions
         if transactions.stand_in is not None:
             _check_redirected(bind.engine, transactions.stand_in.engine)
             return
+        # Use a separate connection, so that the session does not hold one while its function does slow work.
         with bind.engine.connect() as connection, connection.begin():
             if not is_same_database(connection, transactions):
                 session_url = without_secrets(bind.engine.url)
@@ -201,7 +199,7 @@ class Sessions:
             self._queue.on(connection)  # This refuses AUTOCOMMIT, and other isolation levels.
 
     def _commit(self, guard: SessionGuard, joined: TaskSession, attempt: Attempt, result: Any) -> None:
-        """Finish the task in the function's session, and commit the session.
+        """Mark the task as done in the task function's session, and commit the session.
 
         Nothing is committed if the attempt was interrupted or its claim was lost.
         """
@@ -263,7 +261,7 @@ def _ping_at_checkout() -> None:
 
 
 def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
-    """Ping a connection at checkout, like `pool_pre_ping`, but only for the running function's session engine."""
+    """Test a pooled connection at checkout, like `pool_pre_ping`, if it belongs to the running task's engine."""
     attempt = handlers.current.get()
     engine = attempt.session_engine if isinstance(attempt, Attempt) else None
     if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):
@@ -282,12 +280,10 @@ def _check_redirected(engine: sa.Engine, test_engine: sa.Engine) -> None:
 
 
 def _checked_kind(session: Any, callee: Callee) -> Any:
-    """Return the session after checking that it is async for an async function, and synchronous otherwise.
-
-    A synchronous session in a coroutine would block the event loop while it waits for another session's locks.
-    """
+    """Check that an async function has an async session and a plain function has a plain one. Return the session."""
     if not hasattr(session, "get_bind"):
         raise _unusable(callee, f"Its factory returned a {type(session).__name__}, not a session.")
+    # A synchronous session would block the event loop while it waits for another session's locks.
     if callee.awaits_steps and not is_async(session):
         raise _unusable(callee, "An async function needs an async_sessionmaker. Pass one as its session=.")
     if is_async(session) and not callee.awaits_steps:
@@ -298,9 +294,9 @@ def _checked_kind(session: Any, callee: Callee) -> Any:
 
 
 def _unusable(callee: Callee, problem: str) -> handlers.Postponed:
-    """Return the exception that pauses a function because its session is misconfigured.
+    """Return the exception to raise when a task function's session is misconfigured.
 
-    The task is not at fault, so it is released without using up an attempt.
+    The exception makes the worker pause the function, and release the task without using up an attempt.
     """
     return handlers.WorkerProblem(
         f"The session of {callee.name} cannot be used. {problem}", seconds=math.inf, began=False

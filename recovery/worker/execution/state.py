@@ -1,4 +1,4 @@
-"""The state that the scheduler, the completer and the keeper share, and the logging of attempt outcomes."""
+"""The state that a worker's threads share, and the logging of attempt outcomes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ONE_WRITER: Final = (
     "work before the first write, and commit or close each connection before the handler returns."
 )
 LOCKED_MAX: Final = 100
-"""How many endings, in addition to one per slot, may wait for locks before the worker stops claiming."""
+"""How many outcomes, in addition to one per slot, may wait for locks before the worker stops claiming."""
 OUTCOME_LINE: Final = "Task %s of %s is %s after attempt %d%s"
 LOGGED_FIELDS: Final = (*TASK_FIELDS, "state", "error", "ran_seconds")
 FAILURES: Final = (Kind.FAILED, Kind.PERMANENT, Kind.LOST)
@@ -43,7 +43,7 @@ task_logger.addHandler(logging.NullHandler())  # Discard the records unless the 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observers:
-    """The callbacks that are notified of claims and outcomes. They are documented in `Worker`."""
+    """The callbacks that a worker calls when it claims a task or stores an outcome. See `Worker` for details."""
 
     report: Callable[[Outcome], object]
     report_batch: Callable[[Sequence[Outcome]], object] | None
@@ -64,13 +64,13 @@ class Observers:
 
 
 class RunState:
-    """The state of one run of a worker. Any thread may read its attributes and call its methods."""
+    """The state that lasts for one call of `Worker.run()`. Any thread may read its attributes and call its methods."""
 
     def __init__(self) -> None:
         self.attempts: set[Attempt] = set()
-        """The current attempts. The scheduler adds them, and the completer removes each once its ending is stored."""
+        """The current attempts. The scheduler adds them, and the completer removes each once its outcome is stored."""
         self.locked: set[Attempt] = set()
-        """The attempts whose ending could not be stored at the last try, because the task's row or key was locked."""
+        """The attempts whose outcome could not be stored at the last try, because the task's row or key was locked."""
         self.running = 0
         """The number of occupied slots."""
         self.runs_alone = self.must_drain = False
@@ -81,7 +81,7 @@ class RunState:
         self._wakes: SimpleQueue[None] = SimpleQueue()  # Unlike an Event, it is safe in a signal handler.
 
     def sleep(self, seconds: float) -> None:
-        """Sleep for up to `seconds`, or until `wake` is called. Return at once if a wake-up is already pending."""
+        """Sleep for the given time, or until `wake()` is called. Return at once if a wake-up is already pending."""
         with suppress(Empty):
             self._wakes.get(timeout=max(0.0, seconds))
 
@@ -97,7 +97,7 @@ class RunState:
 
 
 class WorkerState(Lifecycle):
-    """The worker state that persists across runs, such as the slots and whether the worker is stopping or paused."""
+    """The worker state that outlives a single call of `Worker.run()`, such as its slots and whether it is stopping."""
 
     renews_claims = True
     """Whether to renew claims in the background. False if the queue shares its only connection with the handlers."""
@@ -125,12 +125,13 @@ class WorkerState(Lifecycle):
         self._error: Exception | None = None
 
     def begin(self, run: RunState) -> None:
-        """Make `run` the current run, and reset the timer that detects whether the process was suspended."""
+        """Set up the worker's state at the start of `Worker.run()`."""
         self.run = run
+        # Reset the timer that detects whether the process was suspended.
         self._checked_at = (self.now(), self.wall_time())
 
     def stop(self) -> None:
-        """Stop claiming tasks, and wake the scheduler so that it can finish the run."""
+        """Stop claiming tasks, and wake the scheduler so that it can shut down."""
         super().stop()
         self.run.wake()
 
@@ -140,12 +141,12 @@ class WorkerState(Lifecycle):
         self.stop()
 
     def abort(self, error: Exception) -> None:
-        """Stop the worker because of an unrecoverable error. `raise_if_aborted` raises the error later."""
+        """Stop the worker because of an unrecoverable error, and save the error to be raised later."""
         self._error = self._error or error
         self.stop()
 
     def raise_if_aborted(self) -> None:
-        """Raise and clear the first error that was passed to `abort`, if there is one."""
+        """Raise and clear the error that aborted the worker, if there is one."""
         error, self._error = self._error, None
         if error is not None:
             raise error
@@ -171,11 +172,14 @@ class WorkerState(Lifecycle):
         return self.stopping
 
     def is_past_grace(self, by_seconds: float = 0.0) -> bool:
-        """Whether the worker is stopping and its grace period expired at least `by_seconds` ago."""
+        """Whether the worker is stopping and its shutdown grace period has expired."""
         return self.stopping and time.monotonic() - self.stopping_since >= self._grace_seconds + by_seconds
 
     def may_claim(self) -> bool:
-        """Whether the worker may claim tasks. It may not while stopping, or shortly after a suspension or an outage."""
+        """Whether the worker may claim tasks now.
+
+        It may not while it is stopping, or shortly after a system sleep or a database outage.
+        """
         return not self.stopping and self.now() >= self.rest_until
 
     def has_open(self) -> bool:
@@ -191,20 +195,17 @@ class WorkerState(Lifecycle):
         return super().now()
 
     def notice_gap(self, expected_seconds: float) -> None:
-        """Detect whether this process was suspended, by measuring the time since the previous check.
-
-        Any time beyond `expected_seconds` is passed to `after_gap`. The wall clock is checked as well, because the
-        monotonic clock stops while a computer sleeps.
-        """
+        """Detect whether this process was suspended, for example by system sleep, and recover if it was."""
         before, self._checked_at = self._checked_at, (self.now(), self.wall_time())
+        # Check the wall clock as well, because the monotonic clock stops while a computer sleeps.
         seconds = max(self._checked_at[0] - before[0], self._checked_at[1] - before[1])
         self.after_gap(seconds - (expected_seconds if self._clock is None else PAUSE_SECONDS))
 
     def after_gap(self, seconds: float) -> None:
-        """Recover from a suspension or a database outage, if it lasted longer than a third of the lease.
+        """Recover after the process was suspended or the database was down for over a third of the lease time.
 
-        The worker renews all its claims. It also claims nothing new for half a lease, so that other workers have time
-        to resume their own tasks.
+        The worker renews all its claims. It also waits before claiming new tasks, so that other workers can resume
+        their own tasks first.
         """
         lease_seconds = self.queue.settings.lease_seconds
         if seconds > lease_seconds / 3:

@@ -30,7 +30,7 @@ LEDGER_BYTES: Final = 3 * SLOTS_MAX * RECORD_BYTES
 class Ledger:
     """A table in shared memory with one record for each of the worker's current attempts.
 
-    A record's status byte is written last, so a process that is killed never leaves a partially written claim.
+    Each record is marked as valid last, so a killed process never leaves a half-written record.
     """
 
     def __init__(self, note: Note) -> None:
@@ -85,7 +85,7 @@ class Ledger:
 
 @dataclass(frozen=True)
 class Record:
-    """An attempt that was read from the ledger of a dead worker process."""
+    """One attempt of a dead worker process, as read from the shared memory in which it recorded its claims."""
 
     claim: Claim
     began: bool
@@ -95,16 +95,14 @@ class Record:
 
 
 def endings_after_death(ledger: bytes, cause: str) -> Iterator[tuple[Claim, Ending]]:
-    """Yield each claim in a dead process's ledger, together with the ending to store for it.
-
-    `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
-    """
+    """Yield each claim that a dead worker process held, together with the outcome to store for its task."""
     records = list(_read(ledger))
     is_alone = sum(record.began for record in records) == 1
     for record in records:
         claim = record.claim
         if record.began and record.interruption is not None:
             ending = endings.of_interruption(claim, record.interruption, record.backoff)
+        # `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
         elif not (record.began and cause):
             ending = endings.stopped(claim) if record.began else endings.released(claim, began=False)
         else:

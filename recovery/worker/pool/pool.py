@@ -89,7 +89,7 @@ class Reporter(Protocol):
         """Report attempts whose outcomes were just stored in the database."""
 
     def drain_began(self, queue: Queue, names: Sequence[str]) -> None:
-        """Report that the pool will run until the named queues have no open tasks. Only process 1 calls this."""
+        """Report that the pool will run until the named queues have no open tasks. Only the first worker calls this."""
 
     def load_failed(self, error: Misconfigured) -> None:
         """Report that the handler could not be loaded, and that the process is waiting for the code to change."""
@@ -101,11 +101,7 @@ class Reporter(Protocol):
 class WorkerPool:
     """Runs each worker in a separate process. If a process dies, the pool fails or releases its tasks.
 
-    The callbacks passed to the constructor run in the child processes, so the parent never imports the user's code. A
-    worker process calls `load_app(is_first)` before `open_queue`, because the App may specify the database.
-
-    `needs_app` returns whether the App must be imported in order to connect to the database. In that case, the first
-    worker deletes old tasks itself, so that no separate process has to import the App every minute.
+    The callbacks passed to the constructor run in the child processes, so the parent never imports the user's code.
     """
 
     def __init__(
@@ -118,9 +114,12 @@ class WorkerPool:
         load_app: Callable[[bool], object] = bool,
         needs_app: Callable[[], bool] = bool,
     ) -> None:
+        # Returns whether the App must be imported in order to connect to the database. In that case, the first worker
+        # deletes old tasks itself, so that no separate process has to import the App every minute.
         self._needs_app = needs_app
         self._config = config
         self._open_queue = open_queue
+        # A worker process calls `load_app(is_first)` before `open_queue`, because the App may specify the database.
         self._load_app = load_app
         self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
         self._make_handler = make_handler
@@ -256,10 +255,8 @@ class WorkerPool:
         )
 
     def _after_death(self, number: int, ledger: bytes, cause: str) -> int:
-        """Fail or release the tasks of a worker process that died.
-
-        `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
-        """
+        """Fail or release the tasks of a worker process that died."""
+        # `cause` names the signal or the exit code. It is empty if the process was terminated as part of a shutdown.
         ended = list(endings_after_death(ledger, cause))
         if ended or not cause:
             with self._open_queue() as queue:
@@ -301,9 +298,9 @@ def _refuse_greenlets() -> None:
 
 @contextmanager
 def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
-    """Pass a worker's pauses and its next sweep time on to the process that replaces it after `max_tasks`.
+    """Carry a worker's state over to the process that replaces it when the `max_tasks` limit is reached.
 
-    The predecessor's state is loaded on entry, and this worker's state is saved on exit.
+    The state consists of the paused queues and functions, and the time of the next periodic maintenance.
     """
     healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
     if data := note.take():
@@ -317,23 +314,20 @@ def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
 
 
 def _keep_one_connection(queue: Queue) -> None:
-    """Make a single-slot worker keep only one PostgreSQL connection open.
+    """Make a worker that runs one task at a time keep only one PostgreSQL connection open.
 
-    Such a worker needs a second connection only for periodic maintenance. Keeping that connection idle would waste one
-    of the server's limited connections.
+    It needs a second connection only for periodic maintenance, and an idle one would waste server resources.
     """
     if queue.runtime.url.get_backend_name() == "postgresql":
         database_runtime(queue).transactions.keeps_one_connection = True
 
 
 def _kill_leftover_programs(worker: Worker, attempt: Attempt) -> None:
-    """Kill any subprocesses that an interrupted attempt left running, and then replace the worker process.
-
-    The worker process is replaced because it may depend on the killed subprocesses, for example in a process pool.
-    """
+    """Kill any subprocesses that an interrupted attempt left running, and then replace the worker process."""
     state = worker.execution_state
     if not state.stopping and kill_programs(state.now() - attempt.began_at):
         logger.warning("An interrupted attempt has left programs running. They are killed, and its process replaced.")
+        # The worker process may depend on the killed subprocesses, for example in a process pool.
         state.retire()
 
 
@@ -356,7 +350,7 @@ def _collect_garbage_rarely(slot_count: int) -> None:
 
 
 def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool] = bool) -> Job:
-    """Return the job that deletes old tasks every minute, and old receipts every hour."""
+    """Return the background job that deletes old tasks every minute, and old receipts every hour."""
     receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
 
     @untraced()

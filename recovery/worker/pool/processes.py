@@ -1,11 +1,9 @@
 """A process supervisor that runs jobs in child processes, restarts them if they die, and stops them when it exits.
 
-Each child leads its own process group, which also contains any subprocesses that the child starts. Children have no
-standard input and receive no signals from the terminal. At the first stop signal, the supervisor sends them SIGTERM. At
-the second, it kills their process groups.
+Each child has its own process group, no standard input, and no signals from the terminal. At the first stop signal, the
+supervisor sends SIGTERM to the children. At the second, it kills their process groups.
 
-If the supervisor dies for any reason, its end of a pipe closes. The children detect that immediately and kill
-themselves.
+If the supervisor dies, the children detect that through a closed pipe and kill themselves.
 """
 
 from __future__ import annotations
@@ -56,22 +54,22 @@ class Note:
         self.memory = mmap.mmap(-1, size_bytes + LENGTH.size)  # Shared with the processes that are forked.
 
     def set_length(self, length: int) -> None:
-        """Set how many bytes of `memory` are in use."""
+        """Set how many bytes of the shared-memory buffer are in use."""
         self.memory[self._size_bytes :] = LENGTH.pack(length)
 
     def write(self, data: bytes) -> None:
-        """Replace the buffer's contents with `data`."""
+        """Replace the contents of the shared-memory buffer."""
         self.take()
         self.memory[: len(data)] = data
         self.set_length(len(data))
 
     def read(self) -> bytes:
-        """Return the buffer's contents."""
+        """Return the contents of the shared-memory buffer."""
         (length,) = LENGTH.unpack_from(self.memory, self._size_bytes)
         return self.memory[:length]
 
     def take(self) -> bytes:
-        """Return the buffer's contents, and clear the buffer."""
+        """Return the contents of the shared-memory buffer, and clear it."""
         data = self.read()
         self.set_length(0)
         self.memory[: len(data)] = bytes(len(data))
@@ -79,9 +77,9 @@ class Note:
 
 
 def write_lines(descriptor: int, lines: Iterable[bytes]) -> None:
-    """Write lines to a file descriptor in chunks of up to `PIPE_BUF` bytes, without splitting a line between chunks.
+    """Write lines to a pipe in atomic chunks, so that they are not interleaved with the output of other processes.
 
-    A pipe handles writes of that size atomically, so they are not interleaved with the output of other processes.
+    Each chunk consists of whole lines and has up to `PIPE_BUF` bytes.
     """
     chunks = [bytearray()]
     for line in lines:
@@ -95,15 +93,16 @@ def write_lines(descriptor: int, lines: Iterable[bytes]) -> None:
 
 @dataclass(eq=False)
 class Job:
-    """A job that runs in its own child process. The process calls `run(note)`, which returns the exit code.
+    """A function that runs in its own child process, and is restarted if it fails or is killed.
 
-    The job is restarted if it is killed or fails. If `every_seconds` is set, it is also repeated at that interval.
-
-    If `note` is not empty when the process dies, `after_death(note, cause)` runs in another child process. `cause`
-    names the signal or the exit code, and is empty if the process was terminated as part of a shutdown.
+    - `run`: the function. It receives a shared-memory buffer, and returns the exit code.
+    - `every_seconds`: if set, the job is repeated at this interval.
+    - `after_death`: a cleanup function that runs in a new process if the job dies with data in its buffer.
     """
 
     run: Callable[[Note], int]
+    # Takes the buffer's contents and the cause of death. The cause names the signal or the exit code, and is empty if
+    # the process was terminated as part of a shutdown.
     after_death: Callable[[bytes, str], int] | None = None
     every_seconds: float | None = None
     restarts: bool = False
@@ -156,7 +155,7 @@ class Processes:
         time.sleep(POLL_SECONDS)
 
     def _supervise(self) -> bool:
-        """Start the jobs that are due or, during a shutdown, kill the processes that are overdue.
+        """Start the jobs that are due or, during a shutdown, kill the processes that are too slow to exit.
 
         Return False when the supervisor should exit.
         """
@@ -188,7 +187,7 @@ class Processes:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
     def _run_child(self, work: Callable[[], int], note: Note) -> NoReturn:
-        """Set up a newly forked child process, call `work`, and exit. This never returns, even if `work` raises."""
+        """Set up a newly forked child process, run the given function in it, and exit the process."""
         code = 1
         Processes._is_nested = True
         try:
@@ -253,10 +252,8 @@ class Processes:
             self._report_kill(-code)
 
     def _report_kill(self, number: int) -> None:
-        """Log that a process was killed by a signal, for example by the out-of-memory killer.
-
-        If the process was idle, no task records the error, so this log line is the only evidence.
-        """
+        """Log that a child process was killed by a signal, for example by the out-of-memory killer."""
+        # If the process was idle, no task records the error, so this log line is the only evidence.
         logger.warning("A process was killed by signal %d, and will be replaced.", number)
 
     def _on_signal(self, number: int, _frame: object) -> None:
@@ -288,7 +285,7 @@ class Processes:
 
 
 def _kill_group_when_pipe_closes(read_end: int) -> None:
-    """Ask the Linux kernel to kill this process group when the parent's end of the pipe closes.
+    """Ask the Linux kernel to kill this process group when the parent process dies, as detected through a pipe.
 
     A watcher thread is not enough, because it cannot run while a handler holds the GIL.
     """
@@ -301,22 +298,22 @@ def _kill_group_when_pipe_closes(read_end: int) -> None:
 
 
 def _die_with_parent(read_end: int) -> None:
-    """Block until the parent's end of the pipe closes, and then kill this process group.
+    """Block until the parent process exits, and then kill this process group.
 
-    Nothing is ever written to the pipe, so the read returns only when the parent exits.
+    The exit is detected by reading from a pipe that the parent holds open and never writes to.
     """
     os.read(read_end, 1)
     os.killpg(0, signal.SIGKILL)
 
 
 def kill_programs(age_seconds_max: float) -> bool:
-    """Kill the other processes in this process group that started within the last `age_seconds_max` seconds.
+    """Kill the other recently started processes in this process group, and return whether there were any.
 
-    This includes orphaned processes. Return whether any were found. On a system without /proc they cannot be listed, so
-    kill nothing and return True.
+    On a system without /proc, kill nothing and return True.
     """
     if not Path("/proc/self/stat").exists():
         return True
+    # This includes orphaned processes.
     programs = list(_started_since(time.clock_gettime(time.CLOCK_BOOTTIME) - age_seconds_max))
     for process_id in programs:
         with suppress(OSError):

@@ -25,22 +25,20 @@ os.register_at_fork(after_in_child=_restart_clock)  # Each worker process import
 
 
 def staleness_hint(error: BaseException) -> str:
-    """Return a hint to restart the worker if a file in the error's traceback changed after this process started.
+    """Return advice to restart the worker if a source file in an error's traceback has changed since startup.
 
-    The hint is appended to the failure reason. It is an empty string if no file changed.
+    Return an empty string if no such file changed.
     """
     file = _first_changed(_files_of(error))
     return "" if file is None else f"; {file.name} is newer than the worker: restart it, or use --reload"
 
 
 def wait_for_change(load_error: BaseException | None = None) -> Path:
-    """Block until one of the user's source files changes, and return its path.
-
-    A module that failed to import is not in `sys.modules`. If `load_error` is given, the files in its traceback and the
-    Python files in the working directory are therefore watched too.
-    """
+    """Block until one of the user's source files changes, and return its path."""
     while True:
         files = [vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__")]
+        # A module that failed to import is not in `sys.modules`, so also watch the files in the traceback and the
+        # Python files in the working directory.
         if load_error is not None:
             files += [*_files_of(load_error.__cause__ or load_error), *map(str, Path.cwd().glob("*.py"))]
         if (file := _first_changed(files)) is not None:
