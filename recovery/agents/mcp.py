@@ -80,7 +80,7 @@ class Session:
         self._lock = asyncio.Lock()
 
     async def begin(self) -> None:
-        """Lock a session file, and resume the claim that an earlier server process left in it, if any."""
+        """Start the session. If the MCP server was restarted, resume the claim that it had saved in a file."""
         # Process ids get reused, so the start time is part of the name.
         parent = os.getppid()
         program = f"{self._principal[:40]}@{platform.node()[:40]}:{parent}:{started_at(parent)}"
@@ -89,7 +89,7 @@ class Session:
             await self._store_claim(await self._queue.resume(Claim(**json.loads(self._file.read()))))
 
     async def keep(self) -> None:
-        """Periodically renew the current task's lease, unless the agent has been inactive for `SILENCE_SECONDS`."""
+        """Keep renewing the lease on the agent's current task, unless the agent has been inactive for too long."""
         while True:
             await asyncio.sleep(self._queue.settings.lease_seconds / 3)
             async with self._lock:
@@ -108,10 +108,7 @@ class Session:
                 Path(self._file.name).unlink(missing_ok=True)
 
     async def next_task(self, wait_seconds: int) -> dict[str, Any]:
-        """Return the agent's current task, or claim a new one if it has none.
-
-        If the call is cancelled before the agent receives a newly claimed task, that task is released.
-        """
+        """Return the agent's current task, or claim a new one if it has none."""
         until = time.monotonic() + min(wait_seconds, WAIT_SECONDS_MAX)
         alarm = AsyncAlarm()
         queues = [self._role.takes_from or ""]
@@ -128,6 +125,7 @@ class Session:
                         return {"task": None}
                     await alarm.sleep(min(1.0, until - time.monotonic()))
         except BaseException:
+            # If the agent has not received a newly claimed task yet, release that task.
             release = asyncio.create_task(self._release_unseen())  # The MCP library would cancel an `await` here.
             self._releases.add(release)
             release.add_done_callback(self._releases.discard)
@@ -229,7 +227,7 @@ class Session:
         return {"id": sent_id[:12], "sent_before": is_duplicate}
 
     async def result(self, identity: str, wait_seconds: int) -> dict[str, Any]:
-        """Return the state and outcome of a task that this principal sent, waiting up to `wait_seconds` for it."""
+        """Wait a limited time for a task that this agent sent, and return the task's state and outcome."""
         try:
             task: Task | None = (await self._queue.explain(identity)).task
         except NotFound as error:  # Another sender's message id must not hide the task.
@@ -285,12 +283,10 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 
 def hold_session(program: str) -> tuple[str, TextIO]:
-    """Lock the first of a program's session files that no other running server has locked.
-
-    Return the session's owner name and the open file.
-    """
+    """Open and lock the file in which this MCP server saves its claim. Return the server's name and the file."""
     sessions = make_data_folder("sessions")
     number = 0
+    # One program may run several servers, so take the first of its session files that is not locked.
     while True:
         number += 1
         owner = f"{program}:{number}"
@@ -316,16 +312,12 @@ def started_at(process_id: int) -> str:
 
 
 class Tools:
-    """The MCP tools that an agent can call.
-
-    The method docstrings are shown to the agent as tool descriptions. `refusal` is the exception class that reports an
-    error to the agent.
-    """
+    """The MCP tools that an agent can call. The method docstrings are shown to the agent as tool descriptions."""
 
     session: Session
 
     def __init__(self, refusal: type[Exception]) -> None:
-        self._refusal = refusal
+        self._refusal = refusal  # The exception class that reports an error to the agent.
 
     async def next_task(self, wait_seconds: int = 0) -> dict[str, Any]:
         """Take the next task that was sent to you. Wait up to wait_seconds (at most 50) if there is none."""
@@ -392,7 +384,7 @@ def serve(url: str, table_prefix: str, role: Role, **limits: Any) -> None:
 
 
 def add_tools(server: Any, tools: Tools, role: Role) -> None:
-    """Register with the MCP server the tools that the role may use."""
+    """Register the tools that this agent is allowed to use with the MCP server."""
     from mcp.server.mcpserver.exceptions import ToolError
     from mcp.types import ToolAnnotations
 

@@ -97,10 +97,8 @@ def events(text: str) -> list[Event]:
 
 
 def read_claude(log: Sequence[Event]) -> Report:
-    """Build a report from Claude Code's events.
-
-    The last `result` event determines the outcome. Either its `is_error` flag or its subtype can indicate failure.
-    """
+    """Build a report from Claude Code's events."""
+    # The last `result` event determines the outcome. Either its `is_error` flag or its subtype can indicate failure.
     end = _last(log, "result")
     subtype = _text(end.get("subtype", "success"))
     claims_success = bool(end) and not end.get("is_error") and not subtype.startswith("error")
@@ -151,10 +149,8 @@ def saved_cost_of_claude(session: str) -> float | None:
 
 
 def read_codex(log: Sequence[Event]) -> Report:
-    """Build a report from the events of `codex exec --json`.
-
-    Codex reports the answer and the end of the turn in separate events.
-    """
+    """Build a report from the events of `codex exec --json`."""
+    # Codex reports the answer and the end of the turn in separate events.
     end = _last(log, "turn.completed", "turn.failed")
     session = _session(log, "thread_id")
     if end.get("type") != "turn.completed":
@@ -170,10 +166,8 @@ def read_codex(log: Sequence[Event]) -> Report:
 
 
 def read_codex_server(log: Sequence[Event]) -> Report:
-    """Build a report from the events that `codex_client` prints.
-
-    They match the events of `codex exec`, but `turn.failed` also contains the turn's status and the server's error.
-    """
+    """Build a report from the events that the Codex App Server client prints."""
+    # They match the events of `codex exec`, but `turn.failed` also contains the turn's status and the server's error.
     report = read_codex(log)
     end = _last(log, "turn.failed")
     ending = _text(end.get("status"))
@@ -196,11 +190,9 @@ def read_codex_server(log: Sequence[Event]) -> Report:
 
 
 def _codex_reset_time(log: Sequence[Event]) -> float | None:
-    """Return the time at which all exhausted usage limits of a Codex account will have reset, if it is known.
-
-    An account has several limits, each with a short and a long window.
-    """
+    """Return when a Codex account that has reached its usage limits can be used again, or None if unknown."""
     updates = [_object(event.get("limits")) for event in _of_type(log, "limits")]
+    # An account has several limits, each with a short and a long window.
     windows = {
         (_text(limits.get("limitId")), name): window
         for limits in updates
@@ -212,18 +204,16 @@ def _codex_reset_time(log: Sequence[Event]) -> float | None:
 
 
 def read_grok(log: Sequence[Event]) -> Report:
-    """Build a report from Grok's events.
-
-    Grok 0.2 differs from later versions. It writes `EndTurn` instead of `end_turn`, and it prints neither the
-    `available_commands` event nor the commands that it runs.
-    """
+    """Build a report from Grok's events."""
     end = _last(log, "end")
     last = _last(log, "end", "error")
+    # Grok 0.2 writes `EndTurn` instead of `end_turn`.
     stop_reason = re.sub("(?<=[a-z])(?=[A-Z])", "_", _text(end.get("stopReason"))).lower()
     if _last(log, "max_turns_reached"):
         stop_reason = "max_turn_requests"
     is_done = stop_reason == "end_turn"
     error = "" if is_done else last_error(log) or stop_reason
+    # Grok 0.2 prints neither the `available_commands` event nor the commands that it runs.
     shows_all = bool(last and _last(log, "available_commands")) or error.startswith(GROK_NO_SESSION)
     return Report(
         _last_message(log) if is_done else None,
@@ -240,7 +230,7 @@ def read_grok(log: Sequence[Event]) -> Report:
 
 
 def read_acp(log: Sequence[Event]) -> Report:
-    """Build a report from the events that `acp_client` prints. The turn's stop reason becomes the `error_code`."""
+    """Build a report from the events of an Agent Client Protocol (ACP) agent."""
     end = _last(log, "end")
     failure = _last(log, "error")
     message = _last_message(log)

@@ -46,7 +46,7 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database URL to use when --url is omitted.
 
-    If RECOVERY_URL is not set either, print a note when the current folder contains a different `recovery.db`.
+    Print a hint if the built-in default is used although the current folder has its own `recovery.db`.
     """
     url = url_or_default(None)
     if not url_in_environment():
@@ -55,10 +55,8 @@ def default_url_with_hint() -> str:
 
 
 def app_in_environment() -> str | None:
-    """Return the value of RECOVERY_APP, or None if it is unset or this program was started by a worker.
-
-    A program started by a worker must not be able to find the worker's database through the App.
-    """
+    """Return the value of RECOVERY_APP, or None if it is unset or if a worker started this program."""
+    # Such a program must not be able to find the worker's database through the App.
     return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
 
@@ -98,7 +96,7 @@ def _database_or_service(url: str) -> str:
 
 
 def database_only(url: str) -> str:
-    """Return `url`, or the default URL if it is empty. Raises BadParameter for the URL of an HTTP service."""
+    """Return the given database URL, or the default if it is empty. Raises BadParameter for an HTTP service's URL."""
     url = url_or_default(url)
     if is_service(url):
         raise typer.BadParameter("This command needs the URL of the database, not the URL of the service.")
@@ -107,9 +105,9 @@ def database_only(url: str) -> str:
 
 @dataclass(frozen=True, repr=False)
 class Location:
-    """The URL and table prefix that a command connects to.
+    """The database URL and table prefix that a command connects to.
 
-    A command gets the database options by declaring a parameter named `database` of this type.
+    A command function receives one by declaring a `database` parameter, which adds --url and --table-prefix.
     """
 
     url: str
@@ -181,12 +179,12 @@ def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
 
 
 def in_schema(schema: str | None) -> AbstractContextManager[None]:
-    """Set RECOVERY_SCHEMA while the block runs, unless `schema` is None."""
+    """Set RECOVERY_SCHEMA to the given schema, if any, while the `with` block runs."""
     return with_variables({} if schema is None else {SCHEMA_VARIABLE: schema})
 
 
 def database_options(url: str | None, table_prefix: str | None) -> dict[str, str | None]:
-    """Return the options that a suggested command needs in order to use this database. Passwords are omitted."""
+    """Return the options, such as --url, that select this database, for hints to the user. Passwords are omitted."""
     options = {"url": None, "table_prefix": table_prefix or None}
     if (schema := os.environ.get(SCHEMA_VARIABLE, "").strip()) and not is_service(url or ""):
         options["schema"] = schema
@@ -230,9 +228,9 @@ def open_with_retry(kind: type[Opened], url: str, table_prefix: str, **settings:
 
 
 def call_with_retry(call: Callable[[], R], until: float = float("inf")) -> R:
-    """Return the result of `call()`, retrying every second while the database is busy or unavailable.
+    """Call a function and return its result, retrying every second while the database is busy or unavailable.
 
-    `until` is a `time.monotonic()` value. After that time, the error is raised instead.
+    After an optional deadline, given as a `time.monotonic()` value, the error is raised instead.
     """
     has_warned = False
     while True:
@@ -280,7 +278,7 @@ def message_name(queue: Queue, task_id: str) -> str:
 def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
     """Return a parser for an option whose value is a duration, such as `10m`.
 
-    The parsed result, the limits `low` and `high`, and input without a suffix are all measured in `unit`.
+    The result, the allowed range and bare numbers are all in the same unit, which is seconds by default.
     """
 
     def parse(text: str) -> float:

@@ -37,11 +37,10 @@ def hash_of(path: Path) -> str:
 
 
 def request(path: Path, deadline: float) -> dict[str, Any]:
-    """Return a message that requests a check of the file at `path` before `deadline`.
+    """Return a message that asks a worker to verify a file's hash before a deadline.
 
-    The message id is derived from the path, the file's hash and the deadline, so sending the same message twice creates
-    only one task. A later run has a different deadline, and therefore gets a new id instead of colliding with the
-    earlier message.
+    The message id is derived from the path, the hash and the deadline. Sending the same message twice therefore creates
+    only one task, while a new deadline creates a new task.
     """
     digest = hash_of(path)
     identity = hashlib.sha256(f"{path}\n{digest}\n{deadline}".encode()).hexdigest()[:32]

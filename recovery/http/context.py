@@ -35,11 +35,10 @@ class Context:
         wait_seconds: float,
         poll_slots: asyncio.Semaphore,
     ) -> R | None:
-        """Call `poll` until it returns a value other than None, and return that value.
+        """Repeat a query until it returns a value other than None, and return that value.
 
-        Return None after `wait_seconds`, or when the server shuts down. Between polls, the request holds no thread and
-        no database connection. The token is checked again before each repeated poll, and `poll_slots` limits how many
-        of these polls run at the same time.
+        Return None on timeout, or when the server shuts down. While it waits, the request holds no thread and no
+        database connection.
         """
         until = time.monotonic() + wait_seconds
         result = await poll()
@@ -50,6 +49,7 @@ class Context:
                     result is None and (seconds_left := until - time.monotonic()) > 0 and not self.service.is_ending()
                 ):
                     await alarm.sleep(min(random.uniform(*POLL_SECONDS), seconds_left))
+                    # Limit how many repeated polls run at the same time, and check the token again before each one.
                     async with poll_slots:
                         await self.service.authenticate(self.request)
                         result = await poll()

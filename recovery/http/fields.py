@@ -29,7 +29,7 @@ TYPE_WORDS: Final = {str: "a string", bool: "true or false", list: "a list"}
 class Field:
     """A field of a JSON object in a request body.
 
-    If `read` is None, the value is passed to the route unchanged, and the queue validates it.
+    A field without its own validator is passed to the route unchanged, and the queue validates it.
     """
 
     schema: Schema
@@ -58,7 +58,7 @@ class WholeBody:
 class Parameter:
     """A route argument that is built from one or more path or query parameters.
 
-    `read` may be a coroutine function. It returns ABSENT to leave the argument at its default.
+    Its parsing function may be async, and can return ABSENT to leave the argument at its default.
     """
 
     descriptions: tuple[dict[str, Any], ...]
@@ -66,7 +66,7 @@ class Parameter:
 
 
 def read_fields(fields: Fields, members: Mapping[str, Any], context: Context) -> dict[str, Any]:
-    """Validate the members of a JSON object in the order of `fields`, and return their values by name.
+    """Validate the declared fields of a JSON object in order, and return their values by name.
 
     Optional fields that are missing are left out of the result.
     """
@@ -79,7 +79,7 @@ def read_fields(fields: Fields, members: Mapping[str, Any], context: Context) ->
 
 
 def read_strictly(fields: Fields, members: Mapping[str, Any], context: Context) -> dict[str, Any]:
-    """Validate a JSON object as `read_fields` does, but raise Problem if it has an unknown member."""
+    """Validate the fields of a JSON object, and return their values. Raises Problem for an unknown field."""
     check_names(members, fields)
     return read_fields(fields, members, context)
 
@@ -91,22 +91,22 @@ def fields_schema(fields: Fields) -> Schema:
 
 
 def checked_type(value: object, name: str, kind: type) -> Any:
-    """Return `value` if it is an instance of `kind`, which is str, bool or list. Otherwise raise Problem."""
+    """Return a value if it has the expected type (str, bool or list). Otherwise raise Problem."""
     if not isinstance(value, kind):
         raise Problem(422, f"{name} must be {TYPE_WORDS[kind]}.", name)
     return value
 
 
 def checked_by(schema: Schema, check: Callable[[Any, str], Any]) -> Field:
-    """Return a field that is validated by `check(value, name)`, such as a function from `model.validation`.
+    """Return a request field that is validated by the given function, such as one from `model.validation`.
 
-    The check does not receive the request context, so it cannot test the token's rights.
+    The function receives only the value and the field's name, so it cannot test the token's rights.
     """
     return Field(schema, lambda value, name, _: check(value, name))
 
 
 def list_field(item: Field) -> Field:
-    """Return a field for a list in which each element is validated by the field `item`."""
+    """Return a request field for a list whose elements are each validated by the given field."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)
@@ -116,7 +116,7 @@ def list_field(item: Field) -> Field:
 
 
 def objects_field(schema: Schema, read_object: Callable[[dict[str, Any], Context], Any], count_max: int) -> Field:
-    """Return a field for a list of up to `count_max` JSON objects, each of which is parsed by `read_object`."""
+    """Return a request field for a limited number of JSON objects, each parsed by the given function."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)

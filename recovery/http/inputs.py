@@ -25,9 +25,9 @@ OPTIONS: Final[dict[str, Schema]] = {
 
 
 def task_in_path(check_right: Callable[[Task, Access], None] | None = None) -> Parameter:
-    """Declare a route argument that loads the task named in the path.
+    """Declare a route argument that loads the task named in the URL path.
 
-    The task must be visible to the token. `check_right` is an optional further access check, which raises Problem.
+    The token must be allowed to see the task. The route can supply a further permission check, which raises Problem.
     """
 
     async def read(identity: str, _: str, context: Context) -> Task:

@@ -41,7 +41,7 @@ class Page:
         self._site = Site(service)
 
     def link(self, name: str) -> str:
-        """Return the path of a single-use link that signs `name` in as an operator. It expires after 10 minutes."""
+        """Return the path of a single-use link that signs a user in as an operator. It expires after 10 minutes."""
         code = secrets.token_urlsafe(32)
         self._links[code] = time.monotonic() + LINK_SECONDS, name
         return f"/login/{code}"
@@ -131,21 +131,21 @@ class Page:
 
 
 def safe_redirect_path(path: str | None) -> str:
-    """Return `path` if it is the path and query of one of this service's pages. Otherwise return `/`."""
+    """Return a redirect target unchanged if it is one of this service's pages. Otherwise return `/`."""
     return path if path and len(path) <= PATH_CHARACTERS_MAX and SAFE_REDIRECT_PATH.fullmatch(path) else "/"
 
 
 def login_path(next_path: str | None) -> str:
-    """Return the path of a sign-in page that afterwards redirects to `next_path`."""
+    """Return the path of the sign-in page, with the page to redirect to after signing in."""
     path = safe_redirect_path(next_path)
     return "/login" if path == "/" else f"/login?{urlencode({'next': path})}"
 
 
 def sign_in_response(request: Request, token: str, next_path: str = "/") -> Response:
-    """Return a redirect to `next_path` that stores the token in an HttpOnly cookie.
+    """Return a redirect that signs the user in by storing their token in an HttpOnly cookie.
 
-    The cookie is SameSite=Lax: the browser sends it when the user follows a link from another site, but not when
-    another site posts a form. GET requests must therefore never change anything.
+    The cookie is SameSite=Lax, so browsers send it with links from other sites, but not with their form posts. GET
+    requests must therefore never change anything.
     """
     response = redirect(next_path)
     is_secure = request.url.scheme == "https"

@@ -23,14 +23,14 @@ SENT_FIELDS: Final = FOLLOWING_FIELDS | {"message_id", "has_generated_id", "hops
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
-    """Return the request body. Raises Problem as soon as it is known to exceed `bytes_max`, or if it is too slow."""
+    """Return the request body. Raises Problem as soon as it exceeds the size limit, or if it arrives too slowly."""
     data = bytearray()
     await stream_body(request, bytes_max, data.extend)
     return bytes(data)
 
 
 async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[bytes], object]) -> None:
-    """Call `on_chunk` with each chunk of the request body. Raises Problem if the body is too large or too slow."""
+    """Pass each chunk of the request body to a callback. Raises Problem if the body is too large or too slow."""
     length = request.headers.get("content-length", "0")
     size_bytes = 0
     if length.isdigit() and int(length) <= bytes_max:
@@ -49,7 +49,7 @@ async def stream_body(request: Request, bytes_max: int, on_chunk: Callable[[byte
 
 
 def too_large(bytes_max: int) -> Problem:
-    """Return the 413 error for a request body that exceeds `bytes_max`."""
+    """Return the 413 error for a request body that exceeds the size limit."""
     return Problem(413, f"The request body must not exceed {bytes_max} bytes.", limit=bytes_max)
 
 
@@ -70,7 +70,7 @@ def parse_object(data: bytes) -> dict[str, Any]:
 
 
 def check_names(names: Iterable[str], allowed: Container[str], kind: str = "field") -> None:
-    """Raise Problem for the first name that is not allowed."""
+    """Raise Problem if a request has a field or query parameter that the route does not accept."""
     for name in names:
         if name not in allowed:
             remedy = "Check its spelling in /openapi.json, or upgrade the service."
@@ -78,10 +78,10 @@ def check_names(names: Iterable[str], allowed: Container[str], kind: str = "fiel
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
-    """Validate a message's field names and destination, and return its fields without `to`.
+    """Validate a JSON message's destination queue and field names, and return its other fields.
 
-    Raises Problem for an unknown field, for a queue that the token may not send to, and for a `reply_to` that names
-    another principal.
+    Raises Problem if a field is unknown, if the token may not send to the queue, or if the reply would go to someone
+    other than the sender.
     """
     if not isinstance(item, dict):
         raise Problem(422, "A message must be a JSON object.")
@@ -106,7 +106,7 @@ def envelope_of(item: Any, access: Access) -> Envelope:
 
 
 def message_of(item: Any, access: Access) -> Message:
-    """Convert the JSON of a task's follow-up message to a Message."""
+    """Parse the JSON of a message that a running task sends, such as a follow-up or a workflow's child task."""
     rest = checked_target(item, access, FOLLOWING_FIELDS)
     return Message(item["to"], **{"payload": None, **rest})
 

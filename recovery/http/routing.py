@@ -34,8 +34,8 @@ Answers: TypeAlias = Mapping[int, tuple[str, Schema | None]]
 class Route:
     """An API route under `/v1`, which validates a request's inputs and calls the route function.
 
-    If the client sends the protocol header, unknown query parameters and body fields are refused. With `is_strict`,
-    unknown body fields are refused for all clients. `parse` converts the raw body to a dict of fields.
+    Unknown query parameters and body fields are refused if the client sends its protocol version in a header. A strict
+    route refuses unknown body fields from every client.
     """
 
     def __init__(
@@ -104,7 +104,7 @@ class Routes:
         self.schemas: dict[str, Schema] = {}
 
     def add(self, method: str, path: str, answers: Answers, **options: Any) -> Callable[[Function], Function]:
-        """Return a decorator that registers a function as a route. `options` are passed to `Route`."""
+        """Return a decorator that registers a function as an API route."""
 
         def declare(function: Function) -> Function:
             self.routes.append(Route(method, path, answers, function, **options))
@@ -119,9 +119,9 @@ class Routes:
 
 
 def declared_inputs(function: Callable[..., Any]) -> dict[str, Any]:
-    """Return the Parameter, Field or WholeBody that annotates each argument of a route function, by name.
+    """Return the input declarations in a route function's annotations, keyed by argument name.
 
-    The first argument is the context, and is skipped. Raises TypeError if another argument has no such annotation.
+    Raises TypeError if an argument after the first is not annotated with a Parameter, Field or WholeBody.
     """
     hints = get_type_hints(function, include_extras=True)
     inputs = {}

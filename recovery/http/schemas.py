@@ -51,7 +51,7 @@ MEANINGS: Final = {
 
 
 def schema_of(kind: Any, *, without: str = "") -> Schema:
-    """Return the JSON schema of a Python type. `without` names a dataclass field to leave out."""
+    """Return the JSON schema of a Python type, optionally leaving out one dataclass field."""
     if is_dataclass(kind):
         hints = get_type_hints(kind)
         names = [name for name in current_fields(kind) if name != without]
@@ -68,7 +68,7 @@ def schema_of(kind: Any, *, without: str = "") -> Schema:
 
 
 def meaning(name: str) -> Schema:
-    """Return a schema fragment with the description of a field, or an empty dict if `MEANINGS` has none."""
+    """Return `{"description": ...}` for a field's JSON schema, or an empty dict if the field has no description."""
     return {"description": MEANINGS[name]} if name in MEANINGS else {}
 
 
@@ -83,7 +83,7 @@ def object_of(required: dict[str, Schema], optional: dict[str, Schema] | None = 
 
 
 def list_of(item: Schema) -> Schema:
-    """Return the schema of an array whose elements match `item`."""
+    """Return the JSON schema of an array, given the schema of its elements."""
     return {"type": "array", "items": item}
 
 

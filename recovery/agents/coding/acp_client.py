@@ -1,8 +1,8 @@
-"""Run one turn of an Agent Client Protocol (ACP) agent: `python acp_client.py [OPTIONS] -- COMMAND`.
+"""Send one prompt to an Agent Client Protocol (ACP) agent: `python acp_client.py [OPTIONS] -- COMMAND`.
 
-The protocol needs a client that stays connected to the agent's pipes. This client therefore runs under the supervisor,
-where it survives a worker crash along with the agent. It reads the prompt from standard input, and prints events for
-`reports.read_acp` to parse. To start quickly, it does not import the `recovery` package.
+This script reads the prompt from standard input, and prints the agent's activity as JSON events. It is a separate
+process, so the agent keeps its client connection if the worker crashes. To start quickly, it does not import the
+`recovery` package.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ Opened: TypeAlias = schema.NewSessionResponse | schema.LoadSessionResponse | sch
 
 
 class CannotStart(Exception):
-    """Raised if the agent does not support the protocol version, mode or session loading that the turn needs."""
+    """Raised if the agent lacks a required feature: the protocol version, a session mode, or resuming sessions."""
 
 
 class Client:
@@ -75,11 +75,9 @@ class Client:
     async def request_permission(
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
     ) -> schema.RequestPermissionResponse:
-        """Allow or reject a tool call that the agent wants to make.
-
-        Only one-time options are chosen, because agents save permanent choices in the user's configuration.
-        """
+        """Allow or reject a tool call that the agent wants to make."""
         call = self._merge_call(tool_call)
+        # Choose only one-time options, because agents save permanent choices in the user's configuration.
         offered = {option.kind: option for option in reversed(options)}
         # The model writes a command's title, so the title alone cannot identify one of our tools.
         is_ours = self._has_tools and call["kind"] == "other" and OUR_TOOL.fullmatch(call["title"])
@@ -93,7 +91,7 @@ class Client:
         return schema.RequestPermissionResponse(outcome=outcome)
 
     def _merge_call(self, update: schema.ToolCallUpdate) -> dict[str, Any]:
-        """Merge a partial update into the stored kind and title of a tool call, and return them."""
+        """Apply an update from the agent to the record of a tool call, and return the call's kind and title."""
         call = self._calls.setdefault(update.tool_call_id, {"kind": "other", "title": ""})
         has_new_title = update.title not in (None, call["title"])
         call.update(kind=update.kind or call["kind"], title=update.title or call["title"])
@@ -113,7 +111,7 @@ class Turn:
         self._stage = "start"
 
     async def run(self, prompt: str) -> int:
-        """Run the turn, and return the exit code for this process. SIGTERM or SIGINT cancels the turn."""
+        """Send the prompt, wait for the agent to finish, and return an exit code. SIGTERM or SIGINT cancels it."""
         client = self._client
         process = self._process
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -194,11 +192,8 @@ class Turn:
         return session
 
     async def _select_mode(self, session: str, mode: str, opened: Opened) -> None:
-        """Switch the session to the given mode.
-
-        A config option that offers the mode is preferred, because config options supersede the protocol's `modes`
-        field.
-        """
+        """Switch the agent's session to the mode that the user chose with `--mode`."""
+        # Prefer a config option that offers the mode, because config options supersede the protocol's `modes` field.
         offered = modes_in_config(opened)
         if mode in offered:
             answer = await self._agent.set_config_option(session_id=session, config_id=offered[mode], value=mode)
@@ -229,12 +224,10 @@ class Turn:
 
 
 def modes_in_config(opened: Opened) -> dict[str, str]:
-    """Map each mode that the session's config options offer to the id of the option that selects it.
-
-    A mode option is identified by its category, or by its id if it has no category. Its choices may be grouped.
-    """
+    """Return the modes in an agent session's config options, as `{mode: id of the config option}`."""
     option_ids: dict[str, str] = {}
     for option in opened.config_options or ():
+        # A mode option is identified by its category, or else by its id. Its choices may be grouped.
         if isinstance(option, schema.SessionConfigOptionSelect) and (option.category or option.id) == "mode":
             for entry in option.options:
                 for choice in entry.options if isinstance(entry, schema.SessionConfigSelectGroup) else [entry]:
@@ -263,7 +256,7 @@ async def wait_until(condition: Callable[[], bool], seconds: float) -> None:
 
 
 async def main() -> NoReturn:
-    """Start the agent, and run the turn."""
+    """Start the agent, and send it the prompt."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--session", help="the session to continue")
     parser.add_argument("--mode", help="the session mode to select")

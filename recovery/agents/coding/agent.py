@@ -75,19 +75,19 @@ class AgentHandler:
     """Starts `claude`, `codex` or `grok` for each task: `Worker(queue, AgentHandler(queue, "claude"))`.
 
     The user's own agent configuration and `arguments` determine the agent's permissions. The agent works either in
-    `folder`, one task at a time, or in a separate git worktree of `repository` for each task. It can send tasks to, and
-    call, the queues in `sends_to`. It can ask the people in `asks`.
+    `folder`, one task at a time, or in a separate git worktree of `repository` for each task. It can send tasks to the
+    queues in `sends_to`, and wait for their results. It can ask the people in `asks`.
 
-    With `check`, an answer is accepted only if this shell command then succeeds in `folder`, or in a throwaway checkout
-    of the worktree's commit. Otherwise the attempt fails, and the next attempt shows the agent the command's output.
-    The command runs outside the agent's sandbox. The checkout gets the worktree's git-ignored dependencies, and the
-    ignored files and folders that `check_copy` names.
+    `check` is a shell command that must succeed before the agent's answer is accepted. It runs outside the agent's
+    sandbox, either in `folder` or in a temporary checkout of the agent's commit. If it fails, the attempt fails, and
+    the next attempt shows the agent the command's output. Git-ignored dependencies are copied into the checkout, and
+    `check_copy` names further ignored files and folders to copy.
 
     With the agent `acp`, `arguments` is the command line of any agent that speaks the Agent Client Protocol. The agent
     may use the kinds of tools in `allow`, and runs in the session mode `mode`.
 
-    With `codex-server`, `arguments` are passed to `codex app-server`. Its requests to run a command or to change a file
-    are refused, unless `allow` contains `execute` or `edit` respectively.
+    With `codex-server`, `arguments` are passed to `codex app-server`. Codex's requests to run a command are refused
+    unless `allow` contains `execute`. Its requests to change a file are refused unless `allow` contains `edit`.
     """
 
     runs_program = True
@@ -179,15 +179,19 @@ class AgentHandler:
         return result_of(report) | ({} if self._check is None else {"check": self._check.command})
 
     def _earlier_run(self, claim: Claim) -> Path | None:
-        """Return the folder of an earlier attempt's run, if any, after stopping any checks that it left running."""
+        """Return the folder of the agent process that an earlier attempt started, or None if there is none.
+
+        Any `--check` commands that the earlier attempt left running are stopped first.
+        """
         if (earlier := self._runs.earlier(claim)) is not None:
             end_checks(self._runs, earlier)
         return earlier
 
     def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
-        """Open the worktree named in the task's checkpoint, or create a new one.
+        """Open or create the task's git worktree, and return it with the updated claim.
 
-        Return the worktree, and a claim whose checkpoint records the worktree's name and starting commit.
+        The worktree's name and starting commit are saved in the task's checkpoint, so later attempts reuse the
+        worktree.
         """
         checkpoint = checkpoint_of(claim)
         parent_result = self._result_of_parent(claim)
@@ -225,19 +229,18 @@ class AgentHandler:
         return worktree, claim
 
     def _discard(self, claim: Claim, worktree: Worktree) -> None:
-        """Discard a damaged worktree.
-
-        If work may be lost with it, also invalidate the earlier run's answer and session, which describe that work.
-        """
+        """Discard a damaged git worktree. If it may hold unsaved work, make the agent start the task again."""
+        # The earlier run's answer and session describe the work that is lost, so they must not be reused.
         if worktree.may_have_work() and (earlier := self._runs.earlier(claim)) is not None:
             self._runs.stop(claim, earlier)
             write_synced(earlier / WORK_LOST, "")
         worktree.discard()
 
     def _get_answer(self, payload: Any, claim: Claim, place: Path, earlier: Path | None) -> tuple[Report, Path]:
-        """Get an answer by taking over the `earlier` run, resuming the agent's session, or starting a new session.
+        """Get the agent's answer to a task. Return the agent's report and the folder that holds its output.
 
-        Return the report and the folder of the run that produced the answer.
+        If possible, this reuses the agent process of an earlier attempt. Otherwise it resumes the agent's session, or
+        starts a new one.
         """
         with release_on_worker_fault(began=False):
             conversation = Conversation(self._queue, claim, self._name)
@@ -262,13 +265,14 @@ class AgentHandler:
         return report, run
 
     def _needs_new_session(self, conversation: Conversation, session: str) -> bool:
-        """Return whether the session cannot be resumed, because it might keep settings from outdated arguments."""
+        """Return whether the agent's arguments have changed in a way that a resumed session might ignore."""
         return not self._profile.applies_new_arguments and conversation.had_other_arguments(session, self._fingerprint)
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
-        """Take over an earlier attempt's run. Return its report if it completed the task, or else None.
+        """Take over the agent process of an earlier attempt. Return its report if it completed the task, or None.
 
-        Raises Suspended if the agent requested a step, and Failed if the run failed with a non-retryable error.
+        Raises Suspended if the agent asked to wait for other tasks or for a person. Raises Failed if the agent failed
+        with a non-retryable error.
         """
         is_usable = self._runs.can_take_over(claim, run)
         if _run_options(run).get("step", FIRST_STEP) != conversation.next_step:
@@ -292,9 +296,10 @@ class AgentHandler:
         return report if is_usable and failure is None else None
 
     def _end_turn(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Record the session and cost of a finished run, and return its report.
+        """Save the agent's session id and cost after its process has exited, and return its report.
 
-        Raises Failed if the run stopped at its budget. Otherwise, raises Suspended if the agent requested a step.
+        Raises Failed if the agent reached its spending limit. Otherwise, raises Suspended if the agent asked to wait
+        for other tasks or for a person.
         """
         report = self._settle(conversation, spending, run)
         steps = AgentSteps(run, self._sends_to, self._asks)
@@ -351,7 +356,7 @@ class AgentHandler:
             raise
 
     def _settle(self, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Record the arguments and the cost of a finished run, and return its report with `run_cost_usd` filled in."""
+        """Record the cost and command-line arguments of a finished agent run, and return its report with the cost."""
         report = self._read(run)
         session = _session_of(report, run)
         if session is not None and (fingerprint := _run_options(run).get("arguments")):
@@ -361,7 +366,7 @@ class AgentHandler:
         return replace(report, run_cost_usd=spending.settle(run, report, session))
 
     def _tools(self, run: Path) -> list[str]:
-        """Write the run's `mcp.json`, and return the agent arguments that load the `recovery mcp` tools."""
+        """Write the settings file for `recovery mcp`, and return the arguments that make the agent load its tools."""
         settings = self._queue.settings
         role = {"principal": settings.principal, "to": self._sends_to, "table_prefix": settings.table_prefix}
         limits = {"chain_tasks_max": settings.chain_tasks_max, "max_hops": settings.max_hops}
@@ -379,7 +384,7 @@ class AgentHandler:
         return list(self._profile.tools(server))
 
     def _failure(self, report: Report, run: Path) -> Exception | None:
-        """Return the exception to raise for an unsuccessful run, or None if the run completed the task."""
+        """Return the exception to raise if the agent did not complete the task, or None if it did."""
         if report.unknown_ending:
             return unknown_ending(self._name, report, run, self._profile)
         if self._has_tools and report.lacks_our_tools:
@@ -474,7 +479,7 @@ def choose_agent(
 
 
 def _allow_options(allow: Sequence[str], valid_kinds: Sequence[str]) -> list[str]:
-    """Validate the `--allow` values, and return them as options for `acp_client` or `codex_client`."""
+    """Validate the `--allow` values, and return them as command-line options for the ACP or Codex client script."""
     kinds = [kind.strip() for text in ([allow] if isinstance(allow, str) else allow) for kind in text.split(",")]
     if unknown := [kind for kind in kinds if kind not in valid_kinds]:
         raise Misconfigured(f"--allow {unknown[0]!r} is not a kind of tool. The kinds are {', '.join(valid_kinds)}.")

@@ -1,8 +1,8 @@
-"""Detect when a check imports the project's Python modules from outside the commit being checked (clause 15.22).
+"""Detect when the `--check` command tests the wrong copy of a Python project (contract clause 15.22).
 
-The check command may start Python indirectly, through a Makefile, `activate` or `uv`, so the interpreter cannot be
-determined from the command. Instead, every Python process that the check starts loads `import_observer`, which records
-the imported modules.
+The command should import the project's modules from the agent's commit, and not from another folder. To verify this,
+every Python process that the command starts loads `import_observer`, which records its imports. This also works if
+Python is started indirectly, through a Makefile, `activate` or `uv`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ WARNING: Final = (
 
 
 class ImportWatch:
-    """Records the Python imports of one check, to warn if it tested the wrong copy of the project."""
+    """Records which Python modules the `--check` command imports, to warn if it tested the wrong copy of a project."""
 
     def __init__(self, checkout: Checkout, repository: Path) -> None:
         self._checkout = checkout
@@ -38,12 +38,12 @@ class ImportWatch:
         self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
     def start(self, command: str) -> dict[str, str]:
-        """Install the import observer, and return the environment variables that make the check load it.
+        """Set up import recording, and return the environment variables that enable it for the `--check` command.
 
-        Return no variables if the project has no Python files or uses PYTHONPATH itself. Setting PYTHONPATH would
-        override a default such as `PYTHONPATH ?= src`.
+        Nothing is recorded if the project has no Python files, or if the project uses PYTHONPATH itself.
         """
         search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
+        # Setting PYTHONPATH would override a project's default, such as `PYTHONPATH ?= src`.
         if not self._files or "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
             return {}
         self._observer.parent.mkdir()
@@ -51,7 +51,7 @@ class ImportWatch:
         return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
     def warning(self) -> str | None:
-        """Return a warning if the check imported a project module from outside the checked commit, or else None."""
+        """Return a warning if `--check` imported a project module from outside the agent's commit, or else None."""
         names = _module_names(self._files)
         for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
             with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
@@ -66,7 +66,7 @@ class ImportWatch:
         return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:
-        """Return whether a file is a source file in the check's checkout, or was installed while the check ran."""
+        """Return whether an imported file is part of the commit under test, or was installed during the test."""
         if "site-packages" not in file.parts:
             return file.is_relative_to(self._checkout.folder)
         return file.stat().st_ctime > self._observer.stat().st_ctime

@@ -38,9 +38,9 @@ RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Checkout:
-    """A temporary git worktree in which a task's commit is checked.
+    """A temporary git worktree in which the `--check` command tests an agent's commit.
 
-    It is not registered with the repository, so deleting the `home` folder removes it completely.
+    It is not registered with the repository, so deleting its temporary folder removes it completely.
     """
 
     worktree: Path
@@ -51,10 +51,8 @@ class Checkout:
 
     @classmethod
     def for_run(cls, agent_run: Path, worktree: Path, patterns: Sequence[str]) -> Checkout:
-        """Create an empty temporary folder, and return a `Checkout` that will use it.
-
-        The checkout is at the same directory depth as the agent's worktree, so relative symlinks still work.
-        """
+        """Create an empty temporary folder, and return a `Checkout` that will use it."""
+        # The checkout is at the same directory depth as the agent's worktree, so relative symlinks still work.
         home = tempfile.mkdtemp(prefix=_prefix(agent_run), dir=make_data_folder(WORKTREES))
         return cls(worktree.resolve(), Path(home).resolve(), patterns)
 
@@ -83,10 +81,11 @@ class Checkout:
                 handlers.log(f"[check] Warning: {warning}")
 
     def _fill(self, repository: Path) -> list[Path]:
-        """Clone the submodules and copy the dependencies of one repository into the checkout.
+        """Add a repository's submodules and git-ignored dependencies to the checkout, from the agent's worktree.
 
-        `repository` is a path relative to the worktree's root. Return the source paths of the copied dependencies.
+        Return the original paths of the copied dependencies.
         """
+        # `repository` is a path relative to the worktree's root.
         source = self.worktree / repository
         target = self.folder / repository
         for name, commit in _submodules(target).items():
@@ -137,10 +136,8 @@ class Checkout:
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:
-    """Clone a submodule from `source` to `target`, and check out `commit`.
-
-    `git submodule update` is avoided, because in a second worktree it would reconfigure the first worktree's submodule.
-    """
+    """Clone a git submodule into another folder, and check out the given commit there."""
+    # In a second worktree, `git submodule update` would reconfigure the first worktree's submodule.
     git(source, "clone", "--quiet", "--shared", "--no-checkout", "--origin=origin", ".", str(target))
     git(target, "checkout", "--quiet", "--detach", "--no-recurse-submodules", commit)
     with suppress(Failed):  # The URLs of nested submodules may be relative to this URL.
@@ -148,12 +145,10 @@ def _clone(source: Path, target: Path, commit: str) -> None:
 
 
 def _submodules(top: Path) -> dict[str, str]:
-    """Map the path of each submodule in `.gitmodules` to its commit id.
-
-    Other nested clones are omitted, because a fresh clone of the repository would not contain them.
-    """
+    """Map the path of each submodule in `.gitmodules` to its commit id."""
     query = ("config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$")
     paths = {record.partition("\n")[2] for record in git_records(top, *query)} if git_succeeds(top, *query) else set()
+    # Omit other nested clones, because a fresh clone of the repository would not contain them.
     return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
 
 
@@ -162,6 +157,6 @@ def _prefix(agent_run: Path) -> str:
 
 
 def remove_checkouts(agent_run: Path) -> None:
-    """Delete any checkouts that were left behind by interrupted checks of this agent run."""
+    """Delete the temporary checkouts that interrupted `--check` commands left behind for one agent run."""
     for folder in (data_folder() / WORKTREES).glob(f"{_prefix(agent_run)}*"):
         remove_folder(folder)

@@ -1,8 +1,7 @@
-"""Run one turn on Codex App Server: `python codex_client.py [OPTIONS] -- codex app-server ARGUMENTS`.
+"""Send one prompt to Codex App Server: `python codex_client.py [OPTIONS] -- codex app-server ARGUMENTS`.
 
-Like `acp_client`, this script runs under the supervisor, reads the prompt from standard input, and does not import the
-`recovery` package. It prints events in the format of `codex exec --json`, with extra fields for
-`reports.read_codex_server`.
+This script reads the prompt from standard input. It prints events in the format of `codex exec --json`, with a few
+extra fields. It runs under the supervisor process, and does not import the `recovery` package.
 """
 
 from __future__ import annotations
@@ -49,9 +48,9 @@ PRINTING: Final = threading.Lock()
 
 
 class Thread(BaseModel):
-    """A Codex conversation thread, reduced to its id.
+    """The id of a Codex conversation thread.
 
-    The library's own model is not used, because it would reject new field values from a newer server.
+    This replaces the Codex library's own class, which would reject unknown field values from a newer server.
     """
 
     id: str
@@ -70,7 +69,7 @@ class Opened(BaseModel):
     profile: dict[str, Any] | None = Field(None, alias="activePermissionProfile")
 
     def as_request(self) -> dict[str, Any]:
-        """Return the `thread/resume` parameters that apply these settings to the resumed thread."""
+        """Convert a Codex thread's settings to the parameters of a `thread/resume` request."""
         settings: dict[str, Any] = {
             "model": self.model,
             "modelProvider": self.provider,
@@ -84,19 +83,19 @@ class Opened(BaseModel):
         return {name: value for name, value in settings.items() if value is not None}
 
     def differences(self, other: Opened) -> list[str]:
-        """Return the names of the settings in which two threads differ."""
+        """Return the names of the settings in which two Codex conversation threads differ."""
         names = ("model", "provider", "effort", "tier", "approvals", "sandbox")
         return [name for name in names if getattr(self, name) != getattr(other, name)]
 
 
 class OldSettingsError(Exception):
-    """Raised if a resumed thread kept old settings that differ from the worker's current settings."""
+    """Raised if a resumed Codex conversation kept its old settings instead of using the worker's current ones."""
 
 
 class Turn:
-    """Opens a Codex conversation thread, and runs one turn in it.
+    """Opens a Codex conversation, and sends it one prompt.
 
-    The library's calls block, so the turn, the rate limit updates and the interrupt each run in a background thread.
+    Calls to the Codex library block, so they are made in background threads.
     """
 
     def __init__(self, options: argparse.Namespace, command: list[str]) -> None:
@@ -112,7 +111,7 @@ class Turn:
         self._ids: tuple[str, str] | None = None
 
     def run(self, prompt: str) -> int:
-        """Run the turn, and return the exit code for this process. SIGTERM or SIGINT interrupts the turn."""
+        """Send the prompt, wait for Codex to finish, and return an exit code. SIGTERM or SIGINT interrupts Codex."""
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: setattr(self, "_is_cancelled", True))
         limits = in_background(self._report_limits)
@@ -204,10 +203,8 @@ class Turn:
                     return emit("turn.failed", status=ended.get("status"), error=ended.get("error"))
 
     def _report_limits(self) -> None:
-        """Print an event for each rate limit update from the server.
-
-        These updates are not tied to a turn, so they may be printed after the turn has ended.
-        """
+        """Print an event for each rate limit update from the Codex server."""
+        # These updates are not tied to a turn, so they may be printed after the turn has ended.
         with suppress(CodexError, OSError, ValueError):
             while notification := self._client.next_notification():
                 if notification.method == "account/rateLimits/updated":
@@ -219,12 +216,10 @@ class Turn:
                 self._client.turn_interrupt(*self._ids)
 
     def _answer(self, method: str, parameters: dict[str, Any] | None) -> dict[str, Any]:
-        """Respond to an approval request from the server.
-
-        A request is accepted, for this one time only, if `--allow` includes its kind. All other requests are declined.
-        """
+        """Accept or decline a permission request from Codex, depending on the `--allow` option."""
         kind = APPROVALS.get(method, "other")
         asked = parameters or {}
+        # An acceptance applies to this one request only.
         if kind in self._options.allow and not self._is_cancelled:
             return {"decision": "accept"}
         emit("denied", kind=kind, title=asked.get("command") or asked.get("reason") or asked.get("serverName") or kind)
@@ -265,7 +260,7 @@ def emit(event_type: str, **fields: Any) -> None:
 
 
 def main() -> NoReturn:
-    """Start the server, and run the turn."""
+    """Start the Codex server, and send it the prompt."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--session", help="the thread to resume")
     parser.add_argument("--allow", action="append", default=[], help="a kind of approval that is given")

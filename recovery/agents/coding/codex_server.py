@@ -20,10 +20,8 @@ SERVER: Final = ("--", "codex", "app-server", "{arguments}")
 
 
 def profile(options: Sequence[str]) -> Profile:
-    """Return a profile that runs `codex_client` with the given options.
-
-    It inherits the error phrases of the `codex` profile, which classify the errors that have no error type.
-    """
+    """Return the agent profile for Codex App Server, with the given options added to its command line."""
+    # The error phrases of the `codex` profile are inherited. They classify the errors that have no error type.
     return replace(
         PROFILES["codex"],
         start=(*CLIENT, *options, *SERVER),

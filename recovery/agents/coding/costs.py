@@ -30,9 +30,9 @@ The cost may be derived from the session's total, which later runs change, so it
 
 
 class Spending:
-    """Records agent costs and enforces the budget during one attempt.
+    """Records what an agent costs during one attempt, and enforces the task's budget.
 
-    The costs cover the attempt's own runs, and any run that an earlier attempt left behind.
+    This includes the cost of an agent process that an earlier attempt left behind.
     """
 
     def __init__(self, queue: Queue, claim: Claim, conversation: Conversation, profile: Profile, name: str) -> None:
@@ -44,14 +44,11 @@ class Spending:
         self._costs: dict[str, float | None] = {}
 
     def begin(self, run: Path) -> None:
-        """Record that a run has started. Its cost counts as unknown until `settle` is called for it."""
+        """Record that an agent has started, and that its cost is not known yet."""
         self._report(run, None, is_new=False)
 
     def settle(self, run: Path, report: Report, session: str | None) -> float | None:
-        """Record and return the cost of a finished run.
-
-        This is idempotent, even if a later attempt repeats the call.
-        """
+        """Record and return the cost of a finished agent run. Calling this again does not count the cost twice."""
         with suppress(OSError, ValueError, LookupError):
             return self._report(run, json.loads(read_stream(run / SETTLED))["usd"], is_new=False)
         before = 0.0 if session is None else self._conversation.session_cost_usd(session)
@@ -69,9 +66,9 @@ class Spending:
         return self._report(run, usd, is_new=True)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:
-        """Return the agent's arguments, with an option added that limits the run to the remaining budget.
+        """Return the agent's arguments, plus an option that limits its spending to the remaining budget.
 
-        The arguments are unchanged if there is no budget, the agent has no such option, or the user set a lower limit.
+        Nothing is added if there is no budget, if the agent has no such option, or if the user set a lower limit.
         Raises Failed if the budget is spent.
         """
         if (cost := self._request_cost()) is None or cost.budget_usd is None:
@@ -86,7 +83,7 @@ class Spending:
         return [*arguments, option, f"{remaining:f}".rstrip("0").rstrip(".")]
 
     def stop_at_budget(self, run: Path, report: Report) -> Failed:
-        """Return the error for a run that stopped at its spending limit.
+        """Return the error for an agent that stopped at its spending limit.
 
         The error is not retryable, because another attempt would spend the same amount again.
         """
@@ -96,7 +93,7 @@ class Spending:
         return Failed(f"{self._name} has stopped at its budget{spent}", report.error, retryable=False)
 
     def _request_cost(self) -> RequestCost | None:
-        """Store this attempt's costs and return the whole request's cost, or return None if there is no budget."""
+        """Store this attempt's costs, and return the total for the task's request. Return None without a budget."""
         if self._claim.budget_usd is None:
             return None
         if costs := [RunCost(self._claim, run, usd) for run, usd in self._costs.items()]:
@@ -113,12 +110,10 @@ class Spending:
 
 
 def _run_cost(report: Report, total: float | None, before: float) -> float | None:
-    """Return the cost of a single run, or None if it is unknown.
-
-    Unless the agent reports it directly, this is the session's `total` after the run minus its total `before` the run.
-    """
+    """Return the cost of a single agent run, or None if it is unknown."""
     if report.run_cost_usd is not None:
         return report.run_cost_usd
+    # Otherwise, the cost is the session's `total` after the run minus its total `before` the run.
     if total is None:
         return None if report.began or report.answer is not None else 0.0
     # A lower total means that the agent reset its counter.
@@ -126,13 +121,11 @@ def _run_cost(report: Report, total: float | None, before: float) -> float | Non
 
 
 def _user_limit(arguments: Sequence[str], option: str) -> float:
-    """Return the spending limit that the user set in the agent's arguments, or infinity if there is none.
-
-    A non-numeric value returns 0. It is then not overridden, and the agent itself rejects it.
-    """
+    """Return the spending limit that the user set in the agent's arguments, or infinity if there is none."""
     words = [part for word in arguments for part in (word.split("=", 1) if word.startswith(f"{option}=") else [word])]
     values = [value for word, value in pairwise(words) if word == option]
     try:
         return float(values[-1] if values else "inf")
     except ValueError:
+        # With 0, the non-numeric value is not overridden, and the agent itself rejects it.
         return 0.0

@@ -35,7 +35,7 @@ WRONG_ARGUMENTS: Final = (
 def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
     """Return an exception that pauses the worker if the agent's failure would affect every task, or else None.
 
-    Examples are a usage limit, a missing login and an unreachable model. `output` is the agent's complete output.
+    Examples are a usage limit, a missing login and an unreachable model.
     """
     profile = profile or PROFILES[name]
     status = report.status or 0
@@ -68,9 +68,9 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
-    """Return the exception to raise if the agent could not open a session, or stopped for a known reason.
+    """Return the exception for an agent that could not open a session or that stopped early, or else None.
 
-    Return None for any other failure.
+    An agent stops early if, for example, its model refuses the task.
     """
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
@@ -84,7 +84,7 @@ def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> 
 
 
 def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Failed:
-    """Return the error for a run that ended in a way that this release does not recognize.
+    """Return the error for an agent that stopped for a reason that this release does not recognize.
 
     The error is not retryable, because the agent may have done its work and another attempt would repeat it.
     """
@@ -104,10 +104,8 @@ def no_tools(name: str, report: Report) -> Postponed:
 
 
 def complains(output: str, any_of: Sequence[str]) -> bool:
-    """Return whether an agent's error output contains any of the given phrases.
-
-    Only non-JSON lines and the last error event are searched, so text from the model or its tools cannot match.
-    """
+    """Return whether an agent's error messages contain any of the given phrases."""
+    # Search only non-JSON lines and the last error event, so that text from the model or its tools cannot match.
     return _has_any(f"{_plain_lines(output)}\n{last_error(events(output))}", any_of)
 
 

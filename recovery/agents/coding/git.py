@@ -38,7 +38,7 @@ def git(folder: Path, *arguments: str) -> str:
 
 
 def git_records(folder: Path, *arguments: str) -> list[str]:
-    """Run a git command that includes `-z`, and return its NUL-separated records with file names preserved exactly."""
+    """Run a git command with NUL-separated (`-z`) output, and return the records with their exact file names."""
     return [os.fsdecode(record) for record in _run(folder, arguments).split(b"\0") if record]
 
 
@@ -63,10 +63,8 @@ def gitlinks(folder: Path) -> dict[str, str]:
 
 
 def as_commit(value: object) -> str | None:
-    """Return the value if it is a full commit id, or else None.
-
-    Stored values must be validated, because any worker can store text that git would interpret as an option.
-    """
+    """Return the value if it is a full git commit id, or else None."""
+    # Stored values must be validated, because any worker can store text that git would interpret as an option.
     return value if isinstance(value, str) and COMMIT.fullmatch(value) else None
 
 

@@ -1,7 +1,7 @@
-"""Record the file from which each module was imported, for `check_imports` to inspect.
+"""Record which file each Python module was imported from, while the `--check` command runs.
 
-Every Python process that a check starts loads this file as `sitecustomize`. The file must therefore work on Python 3.6
-and later, and without `recovery` installed.
+Every Python process that the command starts loads this file as `sitecustomize`. The file must therefore work on Python
+3.6 and later, and without `recovery` installed.
 """
 
 import atexit
@@ -15,7 +15,7 @@ FOLDER = os.path.dirname(__file__)  # noqa: PTH120 - importing pathlib would slo
 
 
 def report() -> None:
-    """Append the name and the file of each imported package to `imports`, as a line of JSON."""
+    """Append a line of JSON to the `imports` file for each imported package, with its name and path."""
     with contextlib.suppress(Exception):  # Nothing here may change the outcome or the output of the check.
         import json  # Imported late, because the program may have a module of this name.
 

@@ -64,21 +64,16 @@ class Worktree:
 
     @classmethod
     def of_task(cls, repository: Path, task_id: str, subject: str) -> Worktree:
-        """Return an unused worktree for a task, without creating it yet.
-
-        The name is the start of the task id. A number is appended if the name is taken, which can happen because tasks
-        in different databases can have the same id.
-        """
+        """Choose an unused worktree name for a task, and return the `Worktree` without creating it on disk."""
+        # The name is the start of the task id, plus a number if it is taken. That can happen because tasks in different
+        # databases can have the same id.
         names = (task_id[:12] + (f"-{number}" if number > 1 else "") for number in itertools.count(1))
         worktrees = (cls.named(repository, name, subject) for name in names)
         return next(worktree for worktree in worktrees if not (worktree.folder.exists() or worktree.has_branch()))
 
     @classmethod
     def named(cls, repository: Path, name: str, subject: str) -> Worktree:
-        """Return the worktree with this name, which may not exist yet.
-
-        If it has no branch yet, the branch name is built from the first words of `subject` and from `name`.
-        """
+        """Return the worktree with this name, which may not exist yet."""
         folder = data_folder() / WORKTREES / name  # Earlier releases used this path, whatever the repository.
         if not (
             folder.exists() and f"worktree {folder.resolve()}\n" in git(repository, "worktree", "list", "--porcelain")
@@ -86,6 +81,7 @@ class Worktree:
             folder = folder.parent / folder_key(repository) / name
         patterns = (f"refs/heads/recovery/{name}", f"refs/heads/recovery/*-{name}")
         existing = git(repository, "for-each-ref", "--count=1", "--format=%(refname:lstrip=2)", *patterns)
+        # A new branch is named after the first words of `subject`, followed by `name`.
         return cls(repository, folder, existing or f"recovery/{'-'.join([*_branch_words(subject), name])}")
 
     def has_branch(self) -> bool:
@@ -95,7 +91,7 @@ class Worktree:
     def open(self, commit: str | None) -> bool:
         """Create the worktree if it does not exist, and return whether a new branch was created for it.
 
-        A new branch starts at `commit`, or at HEAD if that is None. An existing branch is reused.
+        A new branch starts at the given commit, or at HEAD if none is given.
         """
         is_new = False
         if not (self.folder / ".git").exists():
@@ -106,10 +102,9 @@ class Worktree:
         return is_new
 
     def _return_to_branch(self) -> None:
-        """Check out the task's branch again in a worktree that was kept with a detached HEAD.
+        """Check out the task's branch again, in a worktree that was left with a detached HEAD after a task ended.
 
-        In the meantime, the user may have added commits to the branch or to the worktree. Raises Failed if they
-        diverged.
+        Raises Failed if the branch and the worktree have both received new commits, and have diverged.
         """
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
@@ -129,7 +124,7 @@ class Worktree:
             raise Failed(remedy, str(error), retryable=False) from error
 
     def _remove_files_added_on_branch(self) -> None:
-        """Delete the untracked files that have since been added to the branch with identical contents.
+        """Delete untracked files that also exist, with identical contents, on the task's branch.
 
         Git would otherwise refuse to check out the branch.
         """
@@ -141,10 +136,8 @@ class Worktree:
                     (self.folder / name).unlink()
 
     def _update_stale_submodules(self, kept_commit: str) -> None:
-        """Update the submodules whose commit has changed on the branch since `kept_commit`.
-
-        Otherwise, the next commit would revert those changes.
-        """
+        """Update any submodules that are out of date because the task's branch has received new commits."""
+        # Otherwise, the next commit would revert the submodule changes made since `kept_commit`.
         for name, commit in self._initialized_submodules().items():
             checked_out = git(self.folder / name, "rev-parse", "HEAD")
             if checked_out != commit and checked_out in git(self.folder, "ls-tree", kept_commit, "--", name):
@@ -183,7 +176,7 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """The marker file for a worktree that was kept after its task finished. It contains the last commit id."""
+        """The marker file that shows that a worktree was kept after its task ended. It holds the last commit id."""
         return self.folder.with_name(f"{self.folder.name}.kept")
 
     def is_damaged(self) -> bool:
@@ -227,14 +220,17 @@ class Worktree:
         return git(self.folder, "rev-parse", "HEAD")
 
     def fork_point(self) -> str:
-        """Return the merge base of this worktree and the main checkout, falling back to the main checkout's HEAD."""
+        """Return the commit at which this worktree branched from the main checkout.
+
+        If they have no common history, return the main checkout's HEAD.
+        """
         main = git(self.repository, "rev-parse", "HEAD")
         with suppress(Failed):
             return git(self.folder, "merge-base", "HEAD", main)
         return main
 
     def commit(self, message: str, first_commit: str) -> Changes:
-        """Commit the agent's uncommitted changes, and return the changes since `first_commit`.
+        """Commit the agent's uncommitted files, and return everything that has changed since the task began.
 
         All of the agent's processes must have exited before this is called.
         """
@@ -251,15 +247,14 @@ class Worktree:
         return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
 
     def _unsaved_paths(self) -> list[str]:
-        """Return up to `LISTED_FILES_MAX` paths whose contents would be lost if the worktree were deleted."""
+        """Return the first few paths whose contents would be lost if the worktree were deleted."""
         paths = {*unsaved_work(self.folder), *unpushed_submodules(self.folder)}
         return first_paths(sorted(str(path.relative_to(self.folder)) for path in paths))
 
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
-        """Remove the worktree unless it has unsaved work, and return the related fields for the task's result.
+        """Remove the worktree, unless it has unsaved work. Return fields for the task's result, such as `branch`.
 
-        If the task's branch has no commits of its own, it is deleted and left out of the result, unless `keeps_branch`
-        is true.
+        A branch without new commits is deleted too, unless the caller asks to keep it.
         """
         commit = self.head()
         branch = git(self.folder, "branch", "--show-current")
@@ -287,7 +282,7 @@ class Worktree:
         return result | {"branch": branch}
 
     def _move_branch_to(self, commit: str) -> None:
-        """Move the task's branch to `commit`, after the agent committed its work on a different branch.
+        """Point the task's branch at a commit that the agent made on a different branch.
 
         This is needed because a follow-up task starts from the task's branch.
         """
@@ -298,7 +293,7 @@ class Worktree:
             git(self.folder, "branch", "--force", self.branch, commit)
 
     def _remove_expired(self) -> None:
-        """Delete this repository's kept worktrees, and any leftover check checkouts, once they are seven days old."""
+        """Delete the worktrees and temporary checkouts that ended tasks left behind more than seven days ago."""
         for checkout in (data_folder() / WORKTREES).glob(f"{CHECKOUT_PREFIX}*"):
             with suppress(FileNotFoundError):  # The check may have just finished and deleted the folder.
                 if time.time() - checkout.stat().st_mtime > KEPT_SECONDS:
@@ -314,17 +309,15 @@ class Worktree:
 
 
 def _remove_worktree(repository: Path, folder: Path) -> None:
-    """Delete a worktree's files, then unregister it from the repository.
-
-    The files are deleted first because `git worktree remove` fails if some of them are read-only.
-    """
+    """Delete a worktree's files, then unregister it from the repository."""
+    # Delete the files first, because `git worktree remove` fails if some of them are read-only.
     remove_folder(folder)
     if not git_succeeds(repository, "worktree", "remove", "--force", str(folder)) and folder.exists():
         logger.warning("Warning: A worktree could not be deleted. Its remaining files are in %s", folder)
 
 
 def first_paths(paths: Sequence[str]) -> list[str]:
-    """Return the first `LISTED_FILES_MAX` paths, with invalid UTF-8 replaced so that they can be stored as JSON."""
+    """Shorten a list of paths for a report, and replace invalid UTF-8 so that they can be stored as JSON."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
 
@@ -340,7 +333,7 @@ def commit_message(claim: Claim) -> str:
 
 
 def _branch_words(subject: str) -> list[str]:
-    """Return the first words of `subject` for use in a branch name.
+    """Return the first words of a task's summary, for use in a branch name.
 
     Only letters and digits are kept, because they are safe both in git and in a shell.
     """
@@ -357,27 +350,29 @@ def folder_key(folder: Path) -> str:
 
 
 def lock_of(place: Path) -> Path:
-    """Return the path of the lock file that a run holds while it works in the folder `place`."""
+    """Return the path of the lock file that lets only one agent at a time work in a folder."""
     return make_data_folder("places") / folder_key(place)
 
 
 def last_run_in(place: Path) -> Path:
-    """Return the folder of the last run that worked in `place`, as recorded in the lock file by its supervisor."""
+    """Return the folder with the output of the last agent that worked in the given working directory."""
+    # The run's supervisor recorded that folder in the lock file.
     return Path(os.fsdecode(lock_of(place).read_bytes()))
 
 
 @contextmanager
 def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
-    """Reserve a working folder for one task, from before the agent's turn until after its check.
+    """Reserve a working folder for one task, while the agent and then the `--check` command run in it.
 
-    This blocks until the folder is free. A run whose worker has died still holds the folder's lock. In that case, only
-    the attempt that takes over the run gets the reservation.
+    This blocks until the folder is free.
     """
 
     def try_reserve() -> bool:
         if not _try_lock(reservation):
             return False
         with lock_of(place).open("a") as lock:
+            # A run whose worker has died still holds the folder's lock. In that case, only the attempt that takes over
+            # the run gets the reservation.
             if _try_lock(lock) or (earlier_run is not None and is_locked(earlier_run)):
                 return True
         fcntl.flock(reservation, fcntl.LOCK_UN)

@@ -38,11 +38,10 @@ STOPS: Final = {
 class Profile:
     """Describes how to run one kind of coding agent, and how to interpret its output.
 
-    `start` and `resume` are command line templates. `{session}` is replaced with the session id, and `{arguments}` with
-    the user's arguments.
-
-    `no_session`, `not_signed_in` and `limit_reached` are the error phrases that the agent prints when the session does
-    not exist, when the user is not signed in, and when the account has reached its usage limit.
+    - `start`, `resume`: command line templates, with placeholders for the `{session}` id and the user's `{arguments}`
+    - `no_session`: the error phrases that the agent prints if a session does not exist
+    - `not_signed_in`: the error phrases that it prints if the user is not signed in
+    - `limit_reached`: the error phrases that it prints if the account has reached its usage limit
     """
 
     start: tuple[str, ...]
@@ -85,26 +84,21 @@ class Profile:
 
 
 def tools_of_claude(server: Server) -> Sequence[str]:
-    """Return the Claude Code arguments that load the `recovery mcp` server and allow its tools.
-
-    The permission is passed with `--settings` rather than `--allowedTools`. The user may pass `--allowedTools` too, and
-    only the last occurrence takes effect.
-    """
+    """Return the Claude Code arguments that load the `recovery mcp` server and allow its tools."""
+    # Use `--settings` rather than `--allowedTools`. The user may pass that too, and only its last occurrence counts.
     settings = {"permissions": {"allow": ["mcp__recovery"]}}
     servers = {"mcpServers": {"recovery": dict(server)}}
     return "--mcp-config", json.dumps(servers), "--settings", json.dumps(settings)
 
 
 def tools_of_codex(server: Server) -> Sequence[str]:
-    """Return the `-c` arguments that make Codex load the `recovery mcp` server.
-
-    The server is marked as `required`, because Codex otherwise does not wait for it to start.
-    """
+    """Return the Codex arguments that load the `recovery mcp` server."""
     environment = ", ".join(f"{name} = {json.dumps(value)}" for name, value in server["env"].items())
     settings = {
         "command": json.dumps(server["command"]),
         "args": json.dumps(server["args"]),
         "env": f"{{{environment}}}",
+        # Without this, Codex does not wait for the server to start.
         "required": "true",
     }
     return [word for name, value in settings.items() for word in ("-c", f"mcp_servers.recovery.{name}={value}")]

@@ -1,6 +1,7 @@
 """Let a coding agent wait for other tasks or for a person's answer.
 
-An MCP tool saves the requested step in the run's folder. The worker executes the step after the agent's turn ends.
+The agent requests such a step with an MCP tool, which saves the request in a file. The worker executes the step after
+the agent has exited.
 """
 
 from __future__ import annotations
@@ -52,19 +53,16 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class AgentSteps:
-    """Saves the step that an agent requests during a run, and executes it after the turn.
-
-    The agent may call the queues in `sends_to`, and ask the people in `asks`.
-    """
+    """Saves an agent's request to wait for child tasks or for a person, and executes it after the agent exits."""
 
     run: Path
     sends_to: Sequence[str]
     asks: Sequence[str]
 
     def note(self, step: dict[str, Any], settings: Settings) -> None:
-        """Validate a requested step, and save it in the run's folder.
+        """Validate a step that the agent requested, and save it in a file for the worker to execute.
 
-        Raises ValueError or InvalidEnvelope for an invalid step, so that the agent can correct it in the same turn.
+        Raises ValueError or InvalidEnvelope for an invalid step, so that the agent can correct it immediately.
         """
         new_steps.call_step("", FIRST_STEP, self._messages(step), settings)
         if self.is_noted() and self._read() != step:
@@ -72,14 +70,12 @@ class AgentSteps:
         write_json(self.run / NOTED, step)
 
     def is_noted(self) -> bool:
-        """Return whether the agent requested a step during this run."""
+        """Return whether the agent has asked to wait for child tasks or for a person."""
         return (self.run / NOTED).exists()
 
     def take(self) -> None:
-        """Execute the saved step, which suspends the task by raising Suspended.
-
-        The step is validated again, because the agent can modify the file from its shell.
-        """
+        """Execute the step that the agent requested. This suspends the task by raising Suspended."""
+        # Validate the step again, because the agent can modify the file from its shell.
         try:
             messages = self._messages(step := self._read())
         except (ValueError, LookupError, TypeError, RecoveryError) as error:
@@ -111,15 +107,12 @@ class AgentSteps:
 
 
 class WaitingTools:
-    """The MCP tools `call_tasks` and `ask_person`, with which an agent requests a step.
-
-    `refusal` is the exception class that reports an error to the agent.
-    """
+    """The MCP tools `call_tasks` and `ask_person`, with which an agent waits for child tasks or for a person."""
 
     def __init__(self, steps: AgentSteps, settings: Callable[[], Settings], refusal: type[Exception]) -> None:
         self._steps = steps
         self._settings = settings
-        self._refusal = refusal
+        self._refusal = refusal  # The exception class that reports an error to the agent.
 
     def offered(self) -> list[tuple[Callable[..., Any], str]]:
         """Return the tools that this agent may use, with their descriptions."""

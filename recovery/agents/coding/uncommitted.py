@@ -40,10 +40,8 @@ IGNORED: Final = "!! "
 
 
 def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Iterator[Path]:
-    """Yield the git-ignored paths to copy into a check's checkout: dependencies, and matches of `--check-copy`.
-
-    `top` is the root of the worktree, or of one of its submodules.
-    """
+    """Yield the git-ignored paths that the `--check` command needs: dependencies, and matches of `--check-copy`."""
+    # `top` is the root of the worktree, or of one of its submodules.
     sources = _source_folders(top)
 
     @cache
@@ -115,10 +113,8 @@ def _changed_clones(folder: Path) -> Iterator[Path]:
 
 
 def unpushed_submodules(worktree: Path) -> Iterator[Path]:
-    """Yield the paths of the submodules that have unpushed commits.
-
-    This includes deinitialized submodules, because `git submodule deinit` keeps their repositories.
-    """
+    """Yield the paths of the submodules that have unpushed commits."""
+    # This includes deinitialized submodules, because `git submodule deinit` keeps their repositories.
     modules = worktree / git(worktree, "rev-parse", "--git-path", "modules")
     for git_folder in (config.parent for config in modules.rglob("config")):
         if (git_folder / "objects").is_dir() and _has_unpushed_commits(git_folder, "--git-dir=.", "--work-tree=."):
@@ -134,14 +130,13 @@ def _has_unpushed_commits(repository: Path, *options: str) -> bool:
 
 
 def _source_folders(top: Path) -> set[Path]:
-    """Return the folders that contain tracked files. They count as source code even if named `vendor` or `build`.
-
-    READMEs and dotfiles such as `.gitkeep` are disregarded. Hidden folders are excluded, because a folder such as
-    `.yarn` contains both tracked files and a cache.
-    """
+    """Return the folders that hold source code, which are those with files that git tracks."""
+    # Such a folder is source code even if it is named `vendor` or `build`.
     files = (PurePath(name) for name in git_records(top, "ls-files", "-z"))
+    # READMEs and dotfiles such as `.gitkeep` do not count.
     parents = {file.parent for file in files if not file.name.startswith((".", "README"))}
     folders = {folder for parent in parents for folder in (parent, *parent.parents)}
+    # Exclude hidden folders, because a folder such as `.yarn` contains both tracked files and a cache.
     return {top / folder for folder in folders if not folder.name.startswith(".")}
 
 
@@ -157,13 +152,11 @@ def _ignored(top: Path) -> list[Path]:
 
 
 def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iterator[Path]:
-    """Walk the given paths recursively, and yield their files.
-
-    A folder that is unreadable, or for which `is_leaf` returns True, is yielded itself instead of being entered.
-    """
+    """Walk the given paths recursively, and yield their files."""
     paths = list(starts)
     while paths:
         path = paths.pop()
+        # A folder that is unreadable, or for which `is_leaf` is true, is yielded itself instead of being entered.
         if path.is_symlink() or not path.is_dir() or not os.access(path, os.R_OK | os.X_OK) or is_leaf(path):
             yield path
         else:
@@ -171,7 +164,7 @@ def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iter
 
 
 def _lineage(path: Path, top: Path) -> list[Path]:
-    """Return a path followed by its parent folders, up to but not including `top`."""
+    """Return a path followed by its parent folders, stopping below the given root folder."""
     return [path, *path.parents][: len(path.parts) - len(top.parts)]
 
 

@@ -21,7 +21,7 @@ SUBJECTS: Final = ("command", "file_path", "path", "pattern", "url", "query", "t
 
 
 class Relay:
-    """Copies the standard output and standard error of one run to the task's log."""
+    """Copies a running program's standard output and standard error to its task's log."""
 
     def __init__(self, folder: Path, *, has_events: bool) -> None:
         self._output = _FileFollower(folder / "output")

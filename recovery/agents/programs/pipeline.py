@@ -15,7 +15,7 @@ Program = Callable[[Any, Claim], Any]
 
 
 def forward_results(queue: Queue, program: Program, then: Sequence[str]) -> Program:
-    """Wrap a handler so that each result is also sent as a new task to every queue in `then`.
+    """Wrap a handler so that each result is also sent as a new task to every `--then` queue.
 
     The new tasks are sent in the same transaction that stores the result.
     """

@@ -56,7 +56,7 @@ NOT_STARTED: Final = 127
 class Parser(argparse.ArgumentParser):
     """An argument parser that raises ValueError instead of exiting.
 
-    A script could mistake the exit code of a usage error for the outcome of the step.
+    If it exited, the calling script could mistake the usage error's exit code for the outcome of its workflow step.
     """
 
     def error(self, message: str) -> NoReturn:
@@ -150,10 +150,8 @@ def read_lines(file: str) -> list[tuple[int, bytes]]:
 
 
 def parse_payload(text: str | bytes, place: str) -> Any:
-    """Parse a payload as JSON, and leave further validation to the worker.
-
-    Raises ValueError for invalid JSON. `place` names the source of the text in the error message.
-    """
+    """Parse a payload as JSON, and leave further validation to the worker. Raises ValueError for invalid JSON."""
+    # `place` names the source of the text in the error messages.
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:
@@ -172,14 +170,12 @@ def write_json(file: Path, value: object) -> None:
 
 
 def write_and_wait(file: Path, value: object, *answers: Path) -> Path:
-    """Write `value` to `file` for the worker, then wait until one of the `answers` files exists and return its path.
-
-    If no `answers` are given, block until the process is killed.
-    """
+    """Write a JSON file for the worker, wait for one of the expected reply files, and return that file's path."""
     waiting = file.with_name(f"waiting-{os.getpid()}")
     waiting.touch()
     write_json(file, value)
     pause_seconds, longest = POLL_SECONDS
+    # Without `answers`, this blocks until the process is killed.
     while (answer := next(filter(Path.exists, answers), None)) is None:
         time.sleep(pause_seconds := min(1.1 * pause_seconds, longest))
     waiting.unlink()
@@ -187,7 +183,7 @@ def write_and_wait(file: Path, value: object, *answers: Path) -> Path:
 
 
 def run_command(command: list[str], output: Path) -> int:
-    """Run the command of a `once` step, write its standard output to `output`, and return its exit code."""
+    """Run the command given to `recovery once`, save its standard output in a file, and return its exit code."""
     import subprocess  # Imported late, so that replayed steps start faster.
 
     with output.open("wb") as stream:
@@ -213,7 +209,7 @@ def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
 
 
 def main(verb: str, arguments: list[str]) -> int:
-    """Run the step command `verb`, and return its exit code."""
+    """Run a step command, such as `recovery call` or `recovery ask`, and return its exit code."""
     steps = Path(os.environ.get("RECOVERY_RUN") or os.devnull, "steps")
     if arguments[:1] in (["-h"], ["--help"]):
         make_parser(verb).print_help()

@@ -1,7 +1,7 @@
-"""Execute, in the worker, the steps that a script requests with commands such as `recovery call` and `once`.
+"""The worker's side of the step commands for scripts, such as `recovery call` and `recovery once`.
 
-`step_commands` describes the request and reply files. A worker that takes over a run processes all of the run's
-requests again from the beginning, and so arrives at the same step as the previous worker.
+A script requests each step through a file, as described in `step_commands`. If another worker takes over the script, it
+processes all of the requests again, and so reaches the same step.
 """
 
 from __future__ import annotations
@@ -50,13 +50,10 @@ Reply = dict[str, Any]
 
 
 def prepare_steps(run: Path, search_path: str | None) -> None:
-    """Create the run's `steps` folder, and a `recovery` launcher script for the program's PATH.
-
-    The launcher runs step commands directly, to avoid importing the package. It passes all other commands to the full
-    CLI.
-    """
+    """Create the folder for a program's step requests, and a `recovery` launcher script for its PATH."""
     for name in ("steps", "bin"):
         (run / name).mkdir()
+    # The launcher runs step commands directly, to avoid importing the package. Other commands go to the full CLI.
     quick = shlex.join([sys.executable, "-IS", step_commands.__file__])
     installed = shutil.which("recovery", path=search_path)
     full = shlex.join([str(Path(installed).absolute())] if installed else [sys.executable, "-P", "-m", "recovery"])
@@ -67,18 +64,17 @@ def prepare_steps(run: Path, search_path: str | None) -> None:
 
 
 class ProgramSteps:
-    """Executes the steps that the program of one run requests.
+    """Executes the workflow steps that a running program requests.
 
     The methods raise `Suspended` if a step has to wait, and another exception if the attempt fails.
-
-    Internally, generators yield instead of blocking. This lets the worker keep sending heartbeats to the supervisor
-    during a database outage.
     """
 
     def __init__(self, run: Path, settings: Settings) -> None:
         self._run = run
         self._folder = run / "steps"
         self._settings = settings
+        # Generators yield instead of blocking, so the worker's heartbeats reach the supervisor during a database
+        # outage.
         self._serving = self._serve()
         self._quick_polls = 0
         self._has_ended = False
@@ -119,7 +115,7 @@ class ProgramSteps:
             self._quick_polls = QUICK_POLLS
 
     def _wait_for_file(self, *files: Path) -> Generator[None, None, bool]:
-        """Yield until one of the files exists or the program has exited. Return whether the first file exists."""
+        """Yield until any of the given files exists, or the program exits. Return whether the first one exists."""
         while not (any(map(Path.exists, files)) or self._has_ended):
             self._raise_error()
             yield
@@ -200,10 +196,8 @@ class ProgramSteps:
         return {"output": step.returned[0]}
 
     def keep_output(self) -> None:
-        """Attach the output of a successful `once` command to its step, so that the worker stores it.
-
-        This is also called when the run fails or is interrupted, so that the output is not lost.
-        """
+        """Attach the output of a successful `recovery once` command to its step, so that the worker stores it."""
+        # This is also called when the run fails or is interrupted, so that the output is not lost.
         if self._running is None:
             return
         step, outcome = self._running
@@ -217,12 +211,10 @@ class ProgramSteps:
 
 
 def _look_up_step(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
-    """Look up a step in the current replay and return it, yielding while the database works.
-
-    Every unnamed step is marked as a possible cleanup step, because a script has no `except` block from which to tell.
-    """
+    """Look up a script's step among the task's stored steps, and return it. Yield while waiting for the database."""
     replay = current_replay()
     with replay.guarded():
+        # Any unnamed step may be a cleanup step, because a script has no `except` block from which to tell.
         step = Step(wanted(), may_be_cleanup=name is None)
         for future in replay.look_up(step):
             yield from _wait_for_future(future)

@@ -107,9 +107,9 @@ def copy_tail(stream: IO[bytes], file: Path) -> None:
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
-    """Acquire the lock on the program's working folder, if the run needs one, and record the run in the lock file.
+    """Wait for the lock on the program's working folder, if the program needs one.
 
-    Return None on success. If the run must stop before it gets the lock, return the reason.
+    Return None on success. If the program must be stopped while it waits, return the reason.
     """
     if run.get("place") is None:
         return None
@@ -121,6 +121,7 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
             time.sleep(POLL_SECONDS)
         else:
             run["locked"] = place
+            # Record in the lock file which run holds it.
             place.truncate(0)
             place.write(os.fsencode(folder))
             return None
@@ -128,7 +129,7 @@ def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def start(folder: Path, run: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start the program in a new process session, with its standard input and output connected to the run's files."""
+    """Start the program in a new process session, with its standard input and output connected to files."""
     inherited = {name: value for name, value in os.environ.items() if name not in run.get("unset", ())}
     environment = {**inherited, **run["environment"], MARK: str(folder)}
     if (folder / "bin").exists() and os.pathsep not in str(folder):
@@ -158,7 +159,7 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
-    """Return the number of seconds since a worker last touched the run's `alive` file.
+    """Return the number of seconds since the worker's last heartbeat, which is a touch of the `alive` file.
 
     Time during which the computer or this process was suspended does not count.
     """
@@ -173,17 +174,14 @@ def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
 
 
 def end_all(mark: str, group: int, *, with_children: bool) -> None:
-    """Terminate all processes of a run, with SIGTERM first and SIGKILL after a grace period.
-
-    This covers the process group `group`, every process whose `RECOVERY_RUN` variable equals `mark`, and, if
-    `with_children` is set, all descendants of the calling process.
-
-    A program that is waiting in a step gets SIGKILL immediately. A script that traps SIGTERM would otherwise continue
-    without the step's result.
-    """
+    """Terminate a program and every process that it started, with SIGTERM first and SIGKILL after a grace period."""
     until = time.monotonic() + POLITE_SECONDS
     number = signal.SIGTERM
+    # This covers the process group `group`, every process whose RECOVERY_RUN variable equals `mark`, and, with
+    # `with_children`, all descendants of the calling process.
     while remaining := living(mark, group, with_children=with_children):
+        # Kill a program that is waiting in a step immediately. A script that traps SIGTERM would otherwise continue
+        # without the step's result.
         if time.monotonic() > until or any(Path(mark, "steps").glob("waiting-*")):
             number = signal.SIGKILL
             remaining = [-group, *remaining] if group > 0 else remaining
@@ -198,11 +196,8 @@ def end_all(mark: str, group: int, *, with_children: bool) -> None:
 
 
 def living(mark: str, group: int, *, with_children: bool) -> list[int]:
-    """Return the ids of a run's live processes, with parents before their children.
-
-    Signalling them in this order keeps a parent from reacting to its child's death. On macOS, which has no `/proc`,
-    only the process group is returned, as a negative id.
-    """
+    """Return the ids of a program's live processes, with parents before their children."""
+    # On macOS, which has no `/proc`, return only the process group, as a negative id.
     if not Path("/proc/self/stat").exists():
         try:
             os.killpg(group, 0)
@@ -223,11 +218,12 @@ def living(mark: str, group: int, *, with_children: bool) -> list[int]:
                         members.add(int(entry.name))
     own = os.getpid()
     members |= {process_id for process_id in parents if with_children and own in ancestors(process_id, parents)}
+    # Signalling the processes in this order keeps a parent from reacting to its child's death.
     return sorted(members - {own}, key=lambda process_id: len(ancestors(process_id, parents)))
 
 
 def ancestors(process_id: int, parents: dict[int, int]) -> set[int]:
-    """Return the ids of a process's ancestors. `parents` maps each process id to its parent's id."""
+    """Return the ids of a process's ancestors, given a mapping from each process id to its parent's id."""
     ancestor_ids = set()
     while (process_id := parents.get(process_id, 0)) and process_id not in ancestor_ids:
         ancestor_ids.add(process_id)

@@ -23,10 +23,8 @@ INTERPRETER: Final = re.compile(r"#![ \t]*([^ \t\n\0]+)[ \t]*([^ \t\n\0]*)")
 
 @contextmanager
 def release_on_worker_fault(*, began: bool) -> Iterator[None]:
-    """Convert errors that are not the task's fault to exceptions that release the task instead of failing it.
-
-    Pass `began=True` if the task's program may already have run.
-    """
+    """Release the task, instead of failing it, if the `with` block raises an error that is not the task's fault."""
+    # Callers pass `began=True` if the task's program may already have run.
     try:
         yield
     except NO_ANSWER as error:
@@ -46,7 +44,7 @@ def release_on_worker_fault(*, began: bool) -> Iterator[None]:
 
 
 def check_program(name: str, cwd: Path, search_path: str | None = None) -> None:
-    """Raise Misconfigured if the program cannot be started from `cwd`. The check does not run the program."""
+    """Raise Misconfigured if a program cannot be started from its working folder. The program is not run."""
     if not cwd.is_dir():
         raise Misconfigured(f"The folder {cwd} does not exist. Create it, or name another one.")
     file = _find_executable(name, cwd, search_path)

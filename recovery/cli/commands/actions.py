@@ -127,7 +127,7 @@ def cancel(
     database: DatabaseOrService,
     as_json: AsJson = False,
 ) -> None:
-    """Cancel open tasks, with their open calls and questions.
+    """Cancel open tasks, and the tasks and questions they wait for.
 
     TASK is a task id, its first 8 or more characters, or a message id. To cancel all matching open tasks instead, use
     --queue or the other filters: recovery cancel --queue code
@@ -201,11 +201,9 @@ def replay(
 
 
 def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
-    """Return the labels of the retryable tasks that match a filter, keyed by task id.
-
-    If the filter matches only calls and questions, print a hint to retry their callers instead.
-    """
+    """Return the labels of the retryable tasks that match a filter, keyed by task id."""
     names = labels_of(to_retry(queue, wanted))
+    # A workflow's child tasks and questions are retried through the workflow, so print a hint if only they match.
     if not names and (call := next((task for task in found(queue, wanted) if task.caller), None)):
         command = suggested("show", str(call.caller)[:ID_CHARACTERS])
         print(
@@ -216,10 +214,7 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
-    """Print warnings about work that retrying the given tasks may repeat or skip. Return whether there were any.
-
-    `names` maps each task's id to its label.
-    """
+    """Warn about any work that a retry of these tasks may repeat or skip. Return whether a warning was printed."""
     task_ids = list(names)
     has_warned = False
     with ProgressBar() as bar:
@@ -234,10 +229,8 @@ def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: boo
 
 
 def is_cancelled(queue: Queue, task_id: str) -> bool:
-    """Return whether a task is cancelled.
-
-    In a bulk cancellation, a task may already have been cancelled along with an ancestor that matched the same filter.
-    """
+    """Return whether a task is cancelled."""
+    # In a bulk cancellation, a task may already have been cancelled along with an ancestor that matched the filter.
     task = queue.task(task_id)
     return task is not None and task.state == CANCELLED
 
@@ -277,7 +270,7 @@ def count_phrase(count: int, noun: str) -> str:
 def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
     """Print a summary of what the command will affect, then ask for confirmation and exit if the user declines.
 
-    A dry run exits after the summary. The prompt is skipped with `yes`, or if standard input is not a terminal.
+    A dry run exits after the summary. The prompt is skipped with --yes, or if standard input is not a terminal.
     """
     print(question, file=sys.stderr)
     if dry_run:
@@ -286,16 +279,16 @@ def confirm(question: str, *, yes: bool, dry_run: bool) -> None:
 
 
 def ask_to_continue(*, yes: bool) -> None:
-    """Ask for confirmation, and exit if the user declines. Skip the prompt with `yes`, or without a terminal."""
+    """Ask for confirmation, and exit if the user declines. Skip the prompt with --yes, or without a terminal."""
     with redirect_stdout(sys.stderr):
         if not (yes or not sys.stdin.isatty() or typer.confirm("Continue?")):
             raise typer.Exit
 
 
 def run_in_batches(task_ids: list[str], action: Callable[[Sequence[str]], Lines], batch_size: int = 1) -> None:
-    """Apply `action` to the ids in batches, print the results, and exit.
+    """Apply an action, such as a retry, to tasks in batches, then exit. The results are printed as they arrive.
 
-    A refused action does not stop the remaining batches, but makes the exit code 1.
+    If the action is refused for some tasks, the remaining batches still run, and the exit code is 1.
     """
     code = 0
     with ProgressBar() as bar:

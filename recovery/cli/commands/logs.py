@@ -97,7 +97,7 @@ class Printer:
 
 
 def print_wait_reason(explanation: Explanation, printer: Printer) -> None:
-    """Print why a task is not running. If it has an open call, also print the command to follow that call's log."""
+    """Print why a task is not running. If it waits for a child task, also print how to follow the child's log."""
     printer.remark(f"Waiting: {for_this_database(explanation.next)}")
     calls = [step.task_id for step in explanation.steps if step.state in TASK_OPEN and step.kind == StepKind.CALL]
     if calls and calls[0]:

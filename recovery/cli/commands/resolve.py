@@ -61,8 +61,8 @@ def resolve(
 ) -> None:
     """Resolve tasks that did not succeed: record a result, or close them.
 
-    With --result, the task counts as done and is not run again. If the task is a call, its request continues. Without
-    --result, the task is closed: it no longer needs attention, and bulk retries skip it.
+    With --result, the task counts as done and is not run again. If a workflow called the task, that workflow continues.
+    Without --result, the task is closed: it no longer needs attention, and bulk retries skip it.
 
     TASK is a task id, its first 8 or more characters, or a message id. To close all matching tasks instead, use --state
     and the other filters: recovery resolve --state failed --until 1d

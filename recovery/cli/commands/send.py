@@ -174,6 +174,8 @@ def send(
     options |= {"reply_to": None} if no_reply else without_none(reply_to=reply_to)
     source = Source(text_option, file_option, attachments or [], message_id, payload)
     source.add_arguments(text, file)
+    if wait and keep is not None and source.file is not None:
+        raise typer.BadParameter("For a file, give --wait or --keep, not both. A result could be deleted unread.")
     sender_settings = (
         {} if principal is None else {"principal": checked_text(principal, "--as"), "allowed_sources": {principal}}
     )
@@ -191,7 +193,7 @@ def send(
 
 
 def parse_timestamp(text: str | None, flag: str) -> float | None:
-    """Parse an option's ISO 8601 or Unix time into seconds since the epoch. Return None if `text` is None."""
+    """Parse an option's ISO 8601 or Unix time into seconds since the epoch. Return None if the option is unset."""
     if text is None:
         return None
     if re.fullmatch(r"\d{9,}(\.\d+)?", text):  # A shorter number is a duration or a year.
@@ -317,7 +319,7 @@ class MessageSender:
         self._report([self.queue.send(self.to, payload, message_id=message_id, **self.options)], [message_id])
 
     def continue_task(self, identity: str, source: Source) -> None:
-        """Send a follow-up message that continues the agent conversation of the task `identity` (--continue)."""
+        """Send a follow-up message to the agent that worked on an earlier task (--continue)."""
         if source.file is not None:
             raise typer.BadParameter("--continue takes a text, not a file of messages. Add a file with --attach.")
         if self.options.keys() - {"title"}:
@@ -336,7 +338,7 @@ class MessageSender:
         self._report([ack], [message_id])
 
     def send_file(self, name: str) -> None:
-        """Store the messages of a file in batches, without waiting for a batch to fill."""
+        """Store the messages of a file in batches. Each batch holds the messages that have been read so far."""
         reader = MessageReader({"sender": self.queue.settings.principal, "queue": self.to, **self.options})
         with open_input(name) as stream, self._bar:
             begin = 0
@@ -378,14 +380,11 @@ class MessageSender:
         self._report(acks, [envelope.message_id for envelope in envelopes])
 
     def _report(self, acks: Sequence[Ack], message_ids: Sequence[str]) -> None:
-        """Count the stored messages, and print a line for each one.
-
-        With --wait, standard output is reserved for results, so the lines go to standard error (or nowhere, with
-        --json).
-        """
+        """Count the stored messages, and print a line for each one."""
         self._stored += len(acks)
         if self.waits:
             self.awaited += [ack.task_id for ack in acks]
+        # With --wait, standard output is reserved for results, so use standard error (or nothing, with --json).
         if not (self.waits and self.as_json):
             self._bar.print(list(map(self._line, acks, message_ids)), sys.stderr if self.waits else sys.stdout)
 

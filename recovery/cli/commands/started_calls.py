@@ -1,4 +1,4 @@
-"""Warns when `recovery cancel` cancels a call that had already started, and so may have taken effect."""
+"""Warns when `recovery cancel` cancels a workflow's child task that had started, and so may have taken effect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from recovery.operations.step_status import StepStatus
 
 
 class StartedCallWarnings:
-    """A context manager that collects warnings about cancelled calls that had already started.
+    """A context manager that collects warnings about child tasks that were cancelled after they had started.
 
     The warnings are printed when the `with` block ends, so that they follow the command's own output.
     """
@@ -36,9 +36,9 @@ class StartedCallWarnings:
             print(wrapped(line), file=sys.stderr)
 
     def track_candidates(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Yield `tasks` unchanged, and remember the ones that are suspended or are running calls.
+        """Yield the given tasks unchanged, and remember which are suspended workflows or running child tasks.
 
-        A bulk cancellation looks for started calls only in those tasks, which saves queries for all the others.
+        Cancelling any other task cannot cause a warning, so a bulk cancellation skips the queries for it.
         """
         for task in tasks:
             if task.state == SUSPENDED or (task.caller is not None and task.state == RUNNING):
@@ -47,7 +47,7 @@ class StartedCallWarnings:
 
     @contextmanager
     def around_cancel(self, task_id: str) -> Iterator[None]:
-        """Wrap the cancellation of one task, and record a warning for each of its calls that had already started."""
+        """Wrap the cancellation of one task, and record a warning for each child task that had already started."""
         calls = list(open_calls(self._queue, task_id)) if task_id in self._callers or not self._is_bulk else []
         yield
         if calls:
@@ -55,12 +55,10 @@ class StartedCallWarnings:
 
 
 def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
-    """Recursively yield the open calls of a task, or of its latest retry if it was retried.
-
-    If the task is itself a running call, it is included too.
-    """
+    """Yield the open child tasks that a workflow is waiting for, at any depth."""
     if (task := queue.task(task_id)) is None:
         return
+    # If the task is itself a running child task, include it too.
     if task.caller is not None and task.state == RUNNING:
         yield StepStatus(0, StepKind.CALL, task.queue, task.task_id, task.state)
     for call in (latest_retry(queue, task) or queue.explain(task_id)).steps:
@@ -71,10 +69,8 @@ def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
 
 
 def started_call_warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Iterator[str]:
-    """Yield a warning for each of `calls` that started before it was cancelled.
-
-    Call this after the cancellation. It reads the tasks again to catch calls that were claimed at the last moment.
-    """
+    """Yield a warning for each child task that started before it was cancelled. Use this after the cancellation."""
+    # Read the tasks again, to catch those that were claimed at the last moment.
     claimed = {task.task_id for task in whole_chain(queue, request) if task.attempts} if request else set()
     for call in calls:
         if call.state in (RUNNING, SUSPENDED) or call.task_id in claimed:

@@ -88,7 +88,7 @@ def status_document(queue: Queue, *, totals: bool) -> dict[str, Any]:
 def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
     """Return the lines that `recovery status` prints.
 
-    If `totals` is None, ended tasks are counted only if the database is small enough for that to be fast.
+    By default, ended tasks are counted only if the database is small enough for that to be fast.
     """
     current = queue.overview()
     totals = not current.is_large if totals is None else totals
@@ -133,7 +133,7 @@ def concern_lines(concern: Concern) -> Iterator[str]:
 
 
 def flow_lines(flows: Sequence[QueueFlow]) -> list[str]:
-    """Return a table of each queue's busy slots, and of its tasks that arrived and ended in the last minute."""
+    """Return a table with a row per queue: the tasks that arrived and ended in the last minute, and the busy slots."""
     rows = [("LAST MINUTE", "ARRIVED", "ENDED", "BUSY SLOTS")]
     for flow in flows:
         about = "~" * flow.is_estimate
@@ -154,10 +154,7 @@ def function_lines(functions: Sequence[FunctionStats]) -> list[str]:
 
 
 def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> list[str]:
-    """Return a table of task counts per queue.
-
-    Queues that contain only questions are omitted. They represent people, and are listed under "Needs attention".
-    """
+    """Return a table of task counts per queue."""
     # Do not count events as tasks. A wait for an event is already counted through its suspended task.
     queues = [
         replace(status, ended=status.ended - status.events, blocked=status.blocked - status.event_waits)
@@ -166,6 +163,7 @@ def queue_lines(queues: Sequence[QueueStatus], now: float, *, totals: bool) -> l
     queues = [
         status for status in queues if replace(status, asked=0) != QueueStatus(status.queue, 0, 0, 0, 0, None, None)
     ]
+    # Queues that contain only questions were omitted. They represent people, and are listed under "Needs attention".
     if not queues:
         return ["There are no tasks." if totals else "There are no open tasks."]
     parked = [state for state in TASK_PARKED if state != ASKED and any(getattr(status, state) for status in queues)]
@@ -210,7 +208,8 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, database: Database
 def unpause(*, name: QueueName, by: By = None, database: Database) -> None:
     """Let workers claim tasks from QUEUE again.
 
-    This also ends the pauses that workers have begun by themselves, and frees the tasks that they have put off.
+    Workers can also pause by themselves, for example after repeated failures. This command ends those pauses too, and
+    makes the tasks that they delayed claimable.
     """
     with database.open() as queue:
         was_paused = queue.unpause(name, by)

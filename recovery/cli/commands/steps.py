@@ -1,7 +1,7 @@
 """The workflow step commands for scripts: `call`, `ask`, `wait-for`, `sleep` and `once`.
 
-A worker puts a faster `recovery` command on a script's PATH. This module is used when a script runs the full command
-instead.
+Scripts normally reach these commands through a faster launcher that the worker puts on their PATH. This module is the
+fallback for scripts that bypass the launcher.
 """
 
 from __future__ import annotations

@@ -66,12 +66,10 @@ class Place(NamedTuple):
 
 
 class ServedApp:
-    """Imports the App in each worker process, and determines which database the worker uses.
+    """Imports the user's App in each worker process, and determines which database the worker uses.
 
-    The first process passes the database's location to the pool's other processes through shared memory.
-
-    `flags` holds the URL and settings that the command would use without an App. That URL takes precedence over the
-    App's only if `is_url_named` is true, which means that it came from --url or RECOVERY_URL.
+    A URL from --url or RECOVERY_URL takes precedence over the App's own. The first worker process passes the chosen
+    location to the others through shared memory.
     """
 
     def __init__(
@@ -86,6 +84,7 @@ class ServedApp:
         self._name = name
         self._queues = queues
         self._on_start = on_start
+        # The URL and settings that the command would use without an App.
         self._flags = flags
         self._is_url_named = is_url_named
         self._note = Note(PLACE_BYTES)
@@ -100,7 +99,7 @@ class ServedApp:
     def load(self, is_first: bool = False) -> App:
         """Import the App once per process, determine its database, and return the App. Raises Misconfigured.
 
-        With `is_first`, also publish the database's location to the pool's other processes.
+        The first worker process also shares the database's location with the other processes.
         """
         if self._app is not None:
             return self._app
@@ -127,7 +126,7 @@ class ServedApp:
         return app
 
     def find_place(self, app: App) -> Place:
-        """Return the database URL and settings that a worker should use for `app`. Raises Misconfigured."""
+        """Return the database URL and settings that a worker should use for an App. Raises Misconfigured."""
         self._session_urls = [url for factory in self._factories(app) if (url := _url_of_sessions(app, factory))]
         self.sending_url = self._url_of_senders(app)
         return self._with_credentials(app, self._place_of(app))
@@ -160,7 +159,7 @@ class ServedApp:
         return queue
 
     def _differences(self, app: App, queue: Queue, served_url: str) -> Iterator[str]:
-        """Yield a warning for each mismatch between the worker's database or tables and those configured in the App."""
+        """Yield a warning for each way in which the worker's database settings differ from the App's."""
         if queue.runtime.is_service:  # A client cannot find out which database a service uses.
             return
         for url in self._session_urls:
@@ -201,10 +200,10 @@ class ServedApp:
         return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
-        """Return `place`, set up to use the credentials and TLS settings of the App's engine for that database.
+        """Return a database location that reuses the credentials and TLS settings of the App's SQLAlchemy engine.
 
-        If no engine matches, return `place` unchanged. Raises Misconfigured if the URL's TLS settings are weaker than
-        an engine's.
+        If the App has no engine for that database, the location is unchanged. Raises Misconfigured if its URL has
+        weaker TLS settings than one of the App's engines.
         """
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
@@ -220,10 +219,10 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """Check the worker's URL against any engines that the App's `on_start` callbacks bound to its sessions.
+        """Compare the worker's database URL with the SQLAlchemy engines that the App set up in `on_start`.
 
-        The worker connects before those callbacks run, so it cannot use those engines' TLS settings or credentials.
-        Raise if the URL's TLS settings are weaker, and warn if an engine needs its own code to connect.
+        The worker connected before those engines existed, so it could not reuse their settings. Raise an error if the
+        URL has weaker TLS settings, and warn if an engine gets its credentials from the application's code.
         """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
@@ -242,7 +241,7 @@ class ServedApp:
         return engines
 
     def _factories(self, app: App) -> list[SessionFactory]:
-        """Return the session factories of the task functions that this worker runs and that use a session."""
+        """Return the SQLAlchemy session factories that this worker's task functions use."""
         served = (route for name, route in app.routes.items() if not self._queues or name in self._queues)
         functions = (
             function for route in served if isinstance(route, FunctionRoutes) for function in route.routes.values()
@@ -265,7 +264,7 @@ class ServedApp:
         return Place(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
 
     def _set_default_place(self, place: Place) -> None:
-        """Make `place` this process's default database, both for `Queue.open()` and for suggested commands."""
+        """Set this process's default database, both for `Queue.open()` and for the commands suggested in hints."""
         self._place = place
         if place.settings.get("schema"):
             os.environ[SCHEMA_VARIABLE] = place.settings["schema"]
@@ -295,8 +294,8 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
 def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -> Place:
     """Import an App in a subprocess, and return the database that `recovery work` would use for it.
 
-    Commands that fork use this instead of `place_of_app`. If their child processes inherited the imported App, they
-    could not reload it. Raises Misconfigured.
+    This keeps the App out of the current process, so that workers forked later can import its latest code. Raises
+    Misconfigured.
     """
     answer = Note(PLACE_BYTES)
 
@@ -319,7 +318,7 @@ def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -
 
 
 def settings_for_options(place: Place) -> dict[str, Any]:
-    """Return the App's settings that have a matching command-line option, keyed by the option's parameter name."""
+    """Return the App's limits and retention settings as values for the matching command-line options."""
     limits = {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
     settings = Settings(**limits)
     options = {name: getattr(settings, name) for name in limits}
@@ -342,23 +341,21 @@ def load_app(name: str) -> App:
 
 
 def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
-    """Return the database URL of a session factory, or None if it cannot be determined yet.
-
-    For example, the factory may not be bound until `on_start` runs. Its database is then checked by the first task.
-    """
+    """Return the database URL of a SQLAlchemy session factory, or None if it cannot be determined yet."""
     try:
         return _text(url_of_engine(_engine_in_contexts(app, factory)[0]))
     except Exception:  # noqa: BLE001 - the factory and the contexts may raise anything
+        # The factory may not be bound until `on_start` runs. The first task then checks its database.
         return None
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Return a session factory's engine, and a copy of the `contextvars` context in which the engine was found.
+    """Return a session factory's SQLAlchemy engine, and the `contextvars` context in which it is available.
 
-    A factory may have an engine only inside the App's `around` context managers, so these are entered one at a time
-    until it has one. Raises Misconfigured if it never does.
+    Raises Misconfigured if the factory has no engine.
     """
     with ExitStack() as stack:
+        # A factory may have an engine only inside the App's `around` context managers, so enter them one at a time.
         for around in app.contexts:
             with suppress(Misconfigured):
                 return engine_of(factory), copy_context()
@@ -369,11 +366,8 @@ def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, C
 
 
 def _is_different_database(url: str, queue: Queue, *, if_unknown: bool) -> bool:
-    """Return whether `url` points to a different database than the one that `queue` uses.
-
-    This connects to `url`, because two different URLs can point to the same database. If it is unreachable, return
-    `if_unknown`.
-    """
+    """Connect to a URL, and return whether it points to a different database than the queue uses."""
+    # Comparing the URLs is not enough, because two different URLs can point to the same database.
     try:
         with Queue.open(url, lazy=True) as other, other.engine.begin() as connection:
             return not is_same_database(connection, database_runtime(queue).transactions)

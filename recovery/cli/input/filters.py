@@ -18,7 +18,7 @@ Filter = Annotated[TaskFilter, typer.Option(parser=str)]
 
 
 def criterion_help(name: str) -> str:
-    """Return the help text for the option of the filter criterion `name`."""
+    """Return the help text for a task filter option, such as --state."""
     spec = CRITERIA[name]
     examples = "30m, 2h, 1d, 2026-01-31" if spec.rule is TIME else ", ".join(spec.rule.schema.get("enum", ()))
     text = f"{spec.description.removesuffix('.')}: {examples}." if examples else spec.description
@@ -36,7 +36,7 @@ def filter_from_options(context: Any, texts: Mapping[str, str | None]) -> TaskFi
 
 
 def _filter_failures_by_end_time(wanted: TaskFilter) -> TaskFilter:
-    """Make `since` and `until` apply to the end time if the filter selects a failure state.
+    """Make --since and --until refer to when tasks ended, if the filter selects a failure state.
 
     For example, `--state failed --since 1h` selects tasks that failed in the last hour, regardless of when they were
     received.

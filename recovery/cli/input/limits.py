@@ -44,16 +44,13 @@ Retention = Annotated[
 
 
 def without_none(**settings: Any) -> dict[str, Any]:
-    """Return the keyword arguments that are not None, which are the options that the user specified.
-
-    Unspecified settings must be omitted, because a client of the HTTP service rejects settings that belong to the
-    service.
-    """
+    """Return the keyword arguments that are not None, which are the options that the user specified."""
+    # Unspecified settings must be omitted, because a client of the HTTP service rejects the service's own settings.
     return {name: value for name, value in settings.items() if value is not None}
 
 
 def check_settings(settings: Mapping[str, Any], mistakes: Mistakes) -> None:
-    """Validate each setting separately, and add any error to `mistakes` under the option of the same name."""
+    """Validate each queue setting, and record an error against the matching option if it is invalid."""
     for name, value in {"schema": None, **settings}.items():  # An invalid RECOVERY_SCHEMA would fail every check.
         with mistakes.about(name):
             Settings(**{name: value})

@@ -9,9 +9,9 @@ from recovery.errors import InvalidEnvelope, Misconfigured, RecoveryError
 
 
 class OptionError(Misconfigured):
-    """An option has an unusable value.
+    """Raised if an option has an unusable value.
 
-    `field` is the option's field name in its `Options` class. It is empty if the error is not about a single option.
+    The `field` attribute names the option. It is empty if the error is not about a single option.
     """
 
     def __init__(self, field: str, sentence: str) -> None:
@@ -25,11 +25,7 @@ class UsageError(OptionError):
 
 @contextmanager
 def as_option_error(field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-    """Convert a RecoveryError or OSError raised in the `with` block into an OptionError for the option `field`.
-
-    `by_argument` maps library argument names to option names. If an error refers to one of those arguments, it is
-    attributed to the corresponding option instead.
-    """
+    """Convert a RecoveryError or OSError in the `with` block into an OptionError that names the given option."""
     try:
         yield
     except OptionError:
@@ -38,19 +34,18 @@ def as_option_error(field: str, by_argument: Mapping[str, str] | None = None) ->
         place = "" if error.filename is None else f": {error.filename!r}"
         raise OptionError(field, f"{error.strerror or error}{place}") from error
     except RecoveryError as error:
+        # `by_argument` maps library argument names to option names. An error about one of those arguments is attributed
+        # to the corresponding option instead of `field`.
         argument = error.field if isinstance(error, InvalidEnvelope) else ""
         raise OptionError((by_argument or {}).get(argument, field), str(error)) from error
 
 
 class Mistakes(list[OptionError]):
-    """A list that collects option errors from several checks. The `about` method skips duplicate messages."""
+    """A list that collects the errors from validating a command's options."""
 
     @contextmanager
     def about(self, field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-        """Catch an error raised in the `with` block, and add it to this list as an OptionError for `field`.
-
-        See `as_option_error` for `by_argument`.
-        """
+        """Catch an error in the `with` block, and record it against the given option. Duplicates are skipped."""
         try:
             with as_option_error(field, by_argument):
                 yield

@@ -150,7 +150,7 @@ class MessageReader:
 
 
 def as_envelope(message: dict[str, Any], defaults: dict[str, Any]) -> Envelope:
-    """Convert a JSON object into an `Envelope`, using `defaults` for missing fields. Raises InvalidEnvelope.
+    """Convert a JSON object into an `Envelope`, with defaults for missing fields. Raises InvalidEnvelope.
 
     The field values are validated later, by the queue.
     """

@@ -19,7 +19,7 @@ from recovery.storage.settings import WEBHOOK_SECRET, is_service, webhook_secret
 
 @dataclass
 class Target:
-    """A database or webhook that receives the replies to the recipient `name`, or all replies if `name` is empty."""
+    """A database or webhook to which replies are delivered. It serves one named recipient, or else all of them."""
 
     name: str
     url: str = field(repr=False)

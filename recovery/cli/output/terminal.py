@@ -38,17 +38,16 @@ def width() -> int:
 
 
 def cut(text: str, cells_max: int | None = None) -> str:
-    """Escape control characters in a line, and truncate it to `cells_max` cells (by default, the terminal width)."""
+    """Escape control characters in a line, and truncate it to the given width or the terminal's width."""
     text = printable(text)
     cells_max = width() if cells_max is None else cells_max
     return text if cell_len(text) <= cells_max else f"{set_cell_size(text, cells_max - 1)}…"
 
 
 def table(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ()) -> list[str]:
-    """Format rows as lines with aligned columns.
+    """Format rows as lines with aligned columns. Columns of numbers can be right-aligned.
 
-    `numbers` lists the indexes of the right-aligned columns. If the table is too wide for the terminal, the widest
-    columns are truncated.
+    If the table is too wide for the terminal, the widest columns are truncated.
     """
     # `rich.table` is too slow: it takes a millisecond per row, and a list can have 100,000 rows.
     widths = [max(cell_len(printable(text)) for text in column) for column in zip(*rows, strict=True)]
@@ -83,9 +82,9 @@ def table_with_notes(rows: Sequence[Sequence[str]], numbers: Sequence[int] = ())
 
 
 def wrapped(text: str, indent_cells: int | None = None) -> str:
-    """Escape control characters in `text`, and wrap its lines at the terminal width.
+    """Escape control characters in a text, and wrap its lines at the terminal width.
 
-    Continuation lines are indented by `indent_cells`, or by default two cells more than the line that they continue.
+    By default, continuation lines are indented by two more spaces than the line that they continue.
     """
     return "\n".join(part for line in text.split("\n") for part in _parts(printable(line), width(), indent_cells))
 

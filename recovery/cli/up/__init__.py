@@ -1,4 +1,1 @@
-"""The implementation of `recovery up`.
-
-`file` and `table` parse a team file, `running` validates and starts the team, and `members` supervises its processes.
-"""
+"""The implementation of `recovery up`, which runs a team of workers and services from a TOML file."""

@@ -67,7 +67,7 @@ Such keys are rejected before parsing, because tomllib's time and memory use are
 
 @dataclass(frozen=True)
 class TeamFile:
-    """A parsed team file: its database, a member for each valid TOML table, and the error messages for the rest."""
+    """A parsed `recovery up` TOML file: its database, the commands that it defines, and any errors in it."""
 
     url: str = field(repr=False)
     table_prefix: str
@@ -75,14 +75,14 @@ class TeamFile:
     mistakes: list[str]
 
     def of(self, *kinds: type[Kind]) -> list[Member[Kind]]:
-        """Return the members whose options are instances of one of `kinds`, in file order."""
+        """Return the team's members of the given kinds, such as workers or schedules, in file order."""
         members: list[Any] = [member for member in self.members if isinstance(member.options, kinds)]
         return members
 
 
 @dataclass(frozen=True)
 class Table:
-    """An unvalidated TOML table from a team file. `place` holds the file name and heading, for error messages."""
+    """An unvalidated TOML table from a team file, with its file name and heading for error messages."""
 
     kind: type[Options]
     name: str
@@ -122,14 +122,15 @@ def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def load_team_and_chdir(name: str, flags: dict[str, Any]) -> TeamFile:
-    """Parse a team file, and change the working directory to the file's folder.
+    """Parse a team's TOML file, and change the working directory to the file's folder.
 
-    `flags` contains the options given on the command line, keyed by their TOML key. An error is raised only if the file
-    cannot be read as TOML. All other errors are returned in the result's `mistakes`.
+    This raises an error only if the file cannot be read as TOML. All other errors are listed in the returned
+    `TeamFile`.
     """
     document = _read_toml(name)
     folder = Path(name).absolute().parent
     errors = Mistakes()
+    # `flags` contains the options given on the command line, keyed by their TOML key.
     shared = _shared_keys(document, flags, folder, errors)
     mistakes = [f"{name}: {key_of(WorkOptions, error.field)}: {error}" for error in errors]
     os.chdir(folder)
@@ -157,9 +158,9 @@ def format_errors(place: str, kind: type[Options], errors: Iterable[OptionError]
 
 
 def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
-    """Yield an error message for each member whose retention is shorter than another's on the same database.
+    """Yield an error for each worker or service that keeps old tasks for less time than another on its database.
 
-    Such a member would delete tasks that the other one is configured to keep.
+    It would delete tasks that the other one is configured to keep.
     """
     by_database: dict[object, dict[str, float]] = {}
     for member in members:
@@ -175,9 +176,9 @@ def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
 
 
 def _shared_keys(document: dict[str, Any], flags: dict[str, Any], folder: Path, errors: Mistakes) -> dict[str, Any]:
-    """Return the default values that apply to every TOML table in a team file.
+    """Return the settings, such as the database URL, that apply to every TOML table in a team file.
 
-    They come from the command-line flags and from the valid top-level keys. The result always contains `url`.
+    They come from the command line and from the file's top-level keys.
     """
     keys = sorted(parameters_of(WorkOptions).keys() & parameters_of(ServeOptions).keys())
     shared = known_keys(dict(_above_first_table(document, keys, errors)), keys, errors)
@@ -228,12 +229,12 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
 
 
 def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
-    """Return whether a TOML table defines a worker named "limit", as files written for earlier releases may do."""
+    """Return whether a TOML table defines a worker named "limit". Earlier releases allowed that name."""
     return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
 
 def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors: Mistakes) -> Member[Options] | None:
-    """Build a `Member` from a TOML table. If a key or value is invalid, add to `errors` and return None."""
+    """Build a team `Member` from a TOML table. If a key or value is invalid, record the error and return None."""
     kind = table.kind
     name = table.name
     is_stored = table.kind in STORED
@@ -259,7 +260,7 @@ def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors:
 
 
 def _absolute(url: str, folder: Path) -> str:
-    """Return `url` with a relative SQLite path resolved against `folder`. Other URLs are returned unchanged."""
+    """Make the path in a SQLite URL absolute, relative to the given folder. Other URLs are returned unchanged."""
     parts = read_url(url)
     if (
         parts.get_backend_name() != "sqlite"

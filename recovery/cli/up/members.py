@@ -24,9 +24,9 @@ Kind_co = TypeVar("Kind_co", bound=Options, covariant=True)
 
 @dataclass(frozen=True)
 class Member(Generic[Kind_co]):
-    """One command that `recovery up` runs, such as a worker or the service.
+    """One command that `recovery up` runs, such as a worker or the HTTP service.
 
-    `place` holds the file name and the heading of the member's TOML table, for error messages.
+    The `place` attribute holds the TOML file name and heading that define the command, for error messages.
     """
 
     name: str
@@ -46,15 +46,15 @@ class Member(Generic[Kind_co]):
 
 
 class Members(Processes):
-    """Runs and supervises one process per team member.
+    """Runs each command of `recovery up`, such as a worker or the HTTP service, in its own supervised process.
 
-    Each member manages its own child processes, just as it does outside a team. `remark` is appended to the error
-    message of a member that is about to be restarted.
+    Each command manages its own child processes.
     """
 
     _is_urgent = False
 
     def __init__(self, members: Sequence[Member[Options]], remark: str = "") -> None:
+        # This is appended to the error message of a member that is about to be restarted.
         self._remark = remark
         self._names = {Job(partial(self._run, member), restarts=member.restarts): member.name for member in members}
         graces = [member.options.grace for member in members if isinstance(member.options, WorkOptions)]
@@ -84,7 +84,7 @@ class Members(Processes):
 
 
 class NamedMembers(Members):
-    """Runs the members of a team like `Members`, and prefixes each line of output with the member's name."""
+    """Runs each member of a team in its own process, and prefixes each line of output with the member's name."""
 
     def __init__(self, members: Sequence[Member[Options]]) -> None:
         self._output = Output([member.name for member in members])
@@ -105,4 +105,4 @@ class NamedMembers(Members):
             self._output.print_line(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
-        """Do nothing, because `_after` already reports the killed process with the member's name."""
+        """Do nothing, because this class reports a killed process elsewhere, together with the member's name."""

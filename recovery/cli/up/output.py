@@ -64,7 +64,7 @@ class Output:
             self._poll.register(stream.read_end, select.POLLIN)
 
     def redirect_output(self, name: str) -> None:
-        """Redirect standard output and standard error to the pipes of the member `name`.
+        """Redirect standard output and standard error to a team member's pipes.
 
         Call this in the member's own process.
         """
@@ -75,7 +75,7 @@ class Output:
             os.close(stream.write_end)
 
     def relay(self, seconds: float) -> None:
-        """Forward the members' pending output. If there is none, wait up to `seconds` for some."""
+        """Print the pending output of the team's processes. If there is none, wait a limited time for some."""
         ready = dict(self._poll.poll(seconds * 1000))
         for stream in self._streams.values():
             if stream.read_end in ready:

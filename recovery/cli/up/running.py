@@ -36,8 +36,7 @@ MISTAKE_CHARACTERS_MAX: Final = 1_000
 def run_team(team: TeamFile, link_for: str) -> int:
     """Run a team until a signal stops it, and return the exit code.
 
-    If the team's configuration has errors, print them all and start nothing. `link_for` is the user name for the web
-    page's sign-in link.
+    If the team's configuration has errors, print them all and start nothing.
     """
     if mistakes := _prepare(team):
         for mistake in mistakes:
@@ -54,13 +53,11 @@ def run_team(team: TeamFile, link_for: str) -> int:
 
 
 def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
-    """Return a member's options with the web page settings filled in.
-
-    The service is configured to print a sign-in link for the user `link_for`. A dispatcher that posts questions links
-    to the team's own page by default.
-    """
+    """Return a team member's options, with its links to the web interface filled in."""
+    # The service prints a sign-in link for the user `link_for`.
     if isinstance(options, ServeOptions):
         return replace(options, link_for=link_for)
+    # A dispatcher that posts questions links to the team's own page by default.
     services = team.of(ServeOptions)
     if isinstance(options, DeliverOptions) and options.questions and services and not is_service(options.url):
         return replace(options, page_url=options.page_url or services[0].options.page_url())
@@ -68,9 +65,9 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 
 def _prepare(team: TeamFile) -> list[str]:
-    """Validate all members, migrate the database, and store the team's webhooks, limits and schedules.
+    """Validate the team, migrate the database, and store the team's webhooks, limits and schedules.
 
-    Return the error messages. After a stage has found an error, the later stages do not change the database.
+    Return the error messages. Once an error is found, the remaining stages do not change the database.
     """
     others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())
@@ -82,7 +79,7 @@ def _prepare(team: TeamFile) -> list[str]:
 
 
 def _check(members: Sequence[Member[Options]], find_mistakes: Callable[[Any], list[OptionError]]) -> list[str]:
-    """Validate members with `find_mistakes`, and return the error messages.
+    """Validate the options of team members, and return the error messages.
 
     Each member is validated in its own subprocess, because validation imports the user's code.
     """

@@ -35,15 +35,15 @@ def parameters_of(kind: type[Options]) -> dict[str, Any]:
 
 
 def unknown_key(key: str, keys: Collection[str], otherwise: str) -> OptionError:
-    """Return the error for an unknown TOML key. It suggests a similar key if there is one, or else adds `otherwise`."""
+    """Return the error for an unknown TOML key, with a suggestion if a valid key has a similar spelling."""
     similar = difflib.get_close_matches(key.replace("_", "-"), keys, 1, 0.7)
     return OptionError(key, "There is no such key. " + (f"Did you mean {similar[0]}?" if similar else otherwise))
 
 
 def known_keys(table: Mapping[str, Any], keys: Collection[str], mistakes: Mistakes) -> dict[str, Any]:
-    """Return the entries of `table` whose keys are in `keys`, with underscores in the keys replaced by dashes.
+    """Return the entries of a TOML table that have valid keys, and record errors for unknown or duplicate keys.
 
-    Unknown and duplicate keys are added to `mistakes`.
+    Underscores in the keys are replaced by dashes.
     """
     values = {}
     for written, value in table.items():
@@ -60,9 +60,9 @@ def known_keys(table: Mapping[str, Any], keys: Collection[str], mistakes: Mistak
 
 
 def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
-    """Validate the value of a table's `env` key, and return it as environment variables.
+    """Return the environment variables in a TOML table's `env` key.
 
-    If it is invalid, add an error to `mistakes` and return an empty dictionary.
+    If the value is invalid, record an error and return an empty dictionary.
     """
     if isinstance(value, dict) and all(_is_variable(*item) for item in value.items()):
         return value
@@ -71,9 +71,9 @@ def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
 
 
 def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes) -> Kind | None:
-    """Build an instance of the `Options` class `kind` from a TOML table's values. Unknown keys are ignored.
+    """Build a command's `Options` object from the values of a TOML table. Unknown keys are ignored.
 
-    Invalid values are added to `mistakes`. Return None if that list is not empty.
+    Invalid values are added to the given error list. If that list is not empty, return None.
     """
     command = command_of(kind)
     context = command.context_class(command)
@@ -96,7 +96,7 @@ def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes
 
 
 def key_of(kind: type[Options], field: str) -> str:
-    """Return the TOML key for the option `field`. If there is no such option, return `field` unchanged."""
+    """Return the TOML key for an option's Python name. An unknown name is returned unchanged."""
     return next((key for key, parameter in parameters_of(kind).items() if parameter.name == field), field)
 
 

@@ -46,12 +46,10 @@ OwnClaim: TypeAlias = Annotated[Claim, OWN_CLAIM.described("The object returned 
 
 
 def _parse(data: bytes) -> dict[str, Any]:
-    """Parse the body of a request that uses a claim.
-
-    An empty body is refused as invalid JSON. JSON that is not an object is treated as an empty object, so that the
-    error reports the missing claim.
-    """
+    """Parse the JSON body of a request that uses a claim, such as a request to renew a lease."""
+    # An empty body is refused as invalid JSON.
     body = parse_json(data)
+    # Treat other JSON as an empty object, so that the error reports the missing claim.
     return body if isinstance(body, dict) else {}
 
 

@@ -35,7 +35,7 @@ routes: Final = Routes()
 def _check_may_continue(task: Task, access: Access) -> None:
     """Raise Problem unless the token may send to the task's queue.
 
-    Unlike a retry, a continuation sends new content, so even an operator needs this right.
+    Even an operator needs this permission, because a follow-up message to an agent contains new content.
     """
     checked_target({"to": task.queue}, access, frozenset())
 

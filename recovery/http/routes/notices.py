@@ -1,4 +1,4 @@
-"""Routes with which a dispatcher claims question notices and records their delivery, without database access."""
+"""Routes for remote programs that notify people of open questions. They claim each notice and report its delivery."""
 
 from __future__ import annotations
 
@@ -25,12 +25,10 @@ routes: Final = Routes()
 
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
-    """Validate a list of recipients, and check that the token may deliver their notices.
-
-    Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
-    """
+    """Validate a list of people, and check that the token may deliver question notices to them."""
     people = checked_names(value, name)
     access = context.access
+    # Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
     if not access.operates and set(people) != {access.name}:
         raise Problem(403, f"This token may deliver only the questions to {access.name!r}.", name)
     return people
@@ -61,7 +59,7 @@ def claim_notice(
     page_url: Annotated[str, TEXT.described("The base URL of links to questions, such as https://queue.example.")],
     worker: Annotated[str, WORKER.described("The name of the dispatcher.")] = "dispatcher",
 ) -> Response:
-    """Claim the notice that has waited longest, among those of open questions."""
+    """Claim the longest-waiting notice of an open question, in order to deliver it."""
     runtime = context.queue.runtime
     origin = checked_page_url(page_url)
     runtime.add_notices(recipients)
@@ -70,8 +68,9 @@ def claim_notice(
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
-    """Return a notice, with the title of its request removed unless the token may read that request."""
+    """Return the notice of a question, with its title removed if the token may not see that title."""
     body = json.loads(notice.payload)
+    # The title is that of the request, which is the top-level task that led to the question.
     request = None if body["title"] is None else context.queue.task(body["root"])
     if request is not None and (part := visible_part(request, context.access)) is not None and part.payload is not None:
         return notice

@@ -51,9 +51,9 @@ ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can t
 
 
 def worked_queues(*, or_operator: bool = False) -> Parameter:
-    """Declare a route argument that lists the queue in the path and the queues in the `also` query parameter.
+    """Declare a route argument for the queues that a request names, in its path and its `also` query parameter.
 
-    The token must be allowed to work on all of them or, with `or_operator`, belong to an operator.
+    The token must be allowed to work on all of them. A route can choose to accept any operator's token too.
     """
 
     def read(context: Context) -> list[str]:

@@ -49,10 +49,7 @@ STORED: Final = routes.named(
 
 
 def message_schemas(attempts_max: int) -> dict[str, Schema]:
-    """Return the JSON schemas of a sent message and of a follow-up message.
-
-    `envelope_of` and `message_of` parse these messages. `attempts_max` is the upper limit for `max_attempts`.
-    """
+    """Return the JSON schemas for a message that a client sends, and for a message that a task sends."""
     required = {"to": described(KEY, "The queue."), "payload": PAYLOAD}
     options = OPTIONS | {"max_attempts": OPTIONS["max_attempts"] | {"maximum": attempts_max}}
     sent = {

@@ -1,6 +1,7 @@
 """Routes and fields with which a remote worker reads and stores the steps of a task.
 
-The service builds each step itself from validated fields. It accepts a step's result from the worker only for `once`.
+The service builds each step itself from validated fields. A worker can supply a step's result only for a `once()` step,
+whose function runs in the worker.
 """
 
 from __future__ import annotations
@@ -135,11 +136,9 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    """Build a step that reuses one that a retry kept from the original task.
-
-    A kept call that is not done is sent again, so the token needs the same right as for a new call.
-    """
+    """Build a step for a retried task that reuses a step of the original task."""
     with suppress(Fenced):  # The exchange reports a lost claim for this update, without failing the others.
+        # A kept call that is not done is sent again, so the token needs the same right as for a new call.
         for call in context.queue.runtime.steps(claim, values["kept"]):
             if call.state not in (None, DONE) and call.kind != StepKind.WAIT:
                 _check_right(call.kind, call.target, context.access)
@@ -185,13 +184,11 @@ NOTES: Final = list_field(Field(routes.named("StepNote", fields_schema(NOTE_FIEL
 
 
 def _read_worked_claim(value: object, name: str, context: Context) -> Claim:
-    """Parse a claim, and check that the token may work on the claimed task's queue. This reads the database.
-
-    A claim can be guessed. Without this check, another token of the same principal could read the task's steps without
-    having the right to work on its queue.
-    """
+    """Parse a claim, and check in the database that the token may work on the claimed task's queue."""
     claim = claim_of(value, context.access, name)
     task = context.queue.task(claim.task_id)
+    # A claim can be guessed. Without this check, another token of the same principal could read the task's steps
+    # without having the right to work on its queue.
     if task is not None and task.owner == claim.owner:
         check_may_work([task.queue], context.access)
     return claim
@@ -210,7 +207,7 @@ def list_steps(
     claim: WorkedClaim,
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
-    """Return the steps that a claimed task has taken. To add a step that waits, use an exchange."""
+    """Return the steps that a claimed task has taken. To add a step that waits, use `POST /v1/exchanges`."""
     return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
@@ -221,7 +218,7 @@ REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string"
 def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
-    """Record that the function of a new step is starting, so that a retry can warn about it. Safe to repeat."""
+    """Record that a `once` step is about to run its function, so that a retry can warn of a repeat. Safe to repeat."""
     return JsonResponse(
         {"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))}
     )
@@ -255,7 +252,7 @@ def decide_approval(
     person: Annotated[str, PERSON.described("The person who must approve the task.")],
     valid_seconds: Annotated[float | None, VALID_SECONDS.described("How long an approval is valid.")] = None,
 ) -> Response:
-    """Return the approval that authorizes a claimed task. If there is none, ask the person and suspend the task."""
+    """Return the approval that lets a claimed task run. If there is none, ask the approver and suspend the task."""
     if person == context.access.name:
         raise Problem(
             422, "Nobody may answer their own question. Give the worker a token with a different name.", "person"

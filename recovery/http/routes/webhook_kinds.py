@@ -45,7 +45,7 @@ BAD_TIMESTAMP: Final = (
 
 
 class Incoming(ABC):
-    """The base class for an incoming webhook request. At most `bytes_max` bytes of its body are kept in memory."""
+    """The base class for an incoming webhook request. Only a limited amount of its body is kept in memory."""
 
     signature_headers: tuple[str, ...]
     delivery_id = ""
@@ -64,7 +64,7 @@ class Incoming(ABC):
         self._bytes_max = bytes_max
 
     def looks_like_delivery(self) -> bool:
-        """Return whether the request looks like a real delivery, so that an invalid signature should be logged."""
+        """Return whether the request appears to come from a webhook sender. Only then is a bad signature logged."""
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
@@ -122,8 +122,8 @@ class Incoming(ABC):
 class FromGitHub(Incoming):
     """A webhook request from GitHub.
 
-    GitHub signs only the body and not the headers. Duplicates and the body's encoding are therefore detected from the
-    body.
+    GitHub signs the body but not the headers. Duplicate detection therefore uses the body, and so does the choice of
+    how to decode it.
     """
 
     id_header = "X-GitHub-Delivery"
@@ -182,17 +182,15 @@ class FromStandard(Incoming):
         return Response(status_code=204, headers={"webhook-challenge-response": proof})
 
     async def signed_body(self) -> bytes:
-        """Verify the Standard Webhooks signature, and return the raw body.
-
-        This does not use `verify` from the standardwebhooks package, which needs the whole body in memory, and does not
-        check the signature if the timestamp is out of range.
-        """
+        """Verify the Standard Webhooks signature, and return the raw body."""
         if not all(self._signing.values()):
             await read_body(self._request, self._bytes_max)
             names = ", ".join(STANDARD_HEADERS)
             raise self._wrong_signature(f"A delivery needs the headers {names}, or the same with svix-.")
         signed_at = _seconds(self._signing["webhook-timestamp"])
         now = time.time()
+        # `verify` from the standardwebhooks package needs the whole body in memory, and does not check the signature if
+        # the timestamp is out of range.
         signature = hmac.new(standard_key(self._secret), f"{self.delivery_id}.{signed_at}.".encode(), "sha256")
         data = await self._read_into(signature)
         expected = b"v1," + base64.b64encode(signature.digest())

@@ -147,7 +147,7 @@ class WebhookApi:
 
 
 def _creates_no_task(incoming: Incoming, data: bytes) -> bool:
-    """Return whether the webhook would respond to a delivery without storing it, as it does for an ignored event."""
+    """Return whether a webhook request would be answered without creating a task, as an ignored event is."""
     try:
         return isinstance(incoming.event(data), Response)
     except (Problem, InvalidEnvelope, RecursionError):

@@ -44,12 +44,10 @@ CONFIRMED_BYTES_MAX: Final = FORM_BYTES_MAX + COUNTED_MAX * (ID_CHARACTERS + 1)
 
 
 async def confirm(site: Site, request: Request, access: Access) -> Response:
-    """Show the confirmation page for a bulk action, with the number of matching tasks.
-
-    The form stores the filter with absolute times and the current time as a cutoff, so later tasks are not affected.
-    """
+    """Show the confirmation page for a bulk action, with the number of matching tasks."""
     texts = filter_texts(request)
     action, wanted = _checked_action(request, TaskFilter.from_texts(texts), access)
+    # The form stores the filter with absolute times, and the current time as a cutoff, so later tasks are not affected.
     now = math.nextafter(await site.read(database_time), math.inf)
     bound = "until" if action == "cancel" else "ended_until"
     wanted = replace(wanted, **{bound: min(wanted.arguments().get(bound, now), now)})
@@ -98,7 +96,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Retry, close or cancel a batch of tasks, and update the counts and the cursor in `fields` for the next form."""
+    """Retry, close or cancel a batch of tasks, and record the progress in the form fields for the next batch."""
     call = site.service.call
     queue = site.service.queue
     by = actor(access)
@@ -117,11 +115,9 @@ async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str
 
 
 def _retry(queue: Queue, task_ids: list[str], by: Actor, why: str | None) -> list[RecoveryError]:
-    """Retry a batch of tasks, and return the errors for those that were refused.
-
-    A task that only an operator may retry does not stop the other tasks from being retried.
-    """
+    """Retry a batch of tasks, and return the errors for those that were refused."""
     refused: dict[str, RecoveryError] = {}
+    # A task that only an operator may retry must not stop the other tasks from being retried.
     if isinstance(by, AuthContext):
         plans = database_runtime(queue).retry_plans(task_ids).items()
         refused = {task_id: refusal for task_id, plan in plans if (refusal := plan.refusal_for(by.principal))}

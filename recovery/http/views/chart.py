@@ -24,7 +24,7 @@ CACHE_SECONDS_MAX: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """The data for the chart template. `tasks_top` and `wait_top` are the maximums of the two plots' y-axes."""
+    """The data for the overview page's activity chart, including the y-axis maximum of each of its two plots."""
 
     period: str
     activity: Activity

@@ -58,19 +58,15 @@ async def show(site: Site, request: Request, access: Access) -> Response:
 
 
 def can_retry(task: Task, access: Access) -> bool:
-    """Return whether to offer the task's sender or an operator a retry.
-
-    A task that another task called gets no retry of its own, because it is retried through its caller.
-    """
+    """Return whether a task's page should show this user the retry button."""
     has_right = access.operates or (task.state != HOP_LIMIT and task.queue in access.sends_to)
+    # A workflow's child task has no retry of its own, because it is retried through the workflow.
     return has_right and task.state in TASK_ENDED and task.state != DONE and not (task.retried_as or task.caller)
 
 
 def can_resolve(task: Task) -> bool:
-    """Return whether to offer an operator the form for resolving a task.
-
-    For a task that another task called, `Queue.resolve` may still refuse.
-    """
+    """Return whether a task's page should show an operator the form for resolving the task."""
+    # For a workflow's child task, `Queue.resolve` may still refuse.
     return task.reason is not None and not (task.retried_as or task.is_question)
 
 
@@ -109,11 +105,9 @@ def _result_of(fields: dict[str, str]) -> Any:
 
 
 async def _answer(site: Site, task: Task, fields: dict[str, str], access: Access) -> None:
-    """Answer a question from the submitted form. Submitting the same answer twice is not an error.
-
-    A button submits the index of its choice instead of the text, because browsers alter some characters in form values.
-    """
+    """Answer a question from the submitted form. Submitting the same answer twice is not an error."""
     choices = task.payload.get("choices") if isinstance(task.payload, dict) else None
+    # A button submits the index of its choice, because browsers alter some characters in form values.
     numbered = {str(number): choice for number, choice in enumerate(choices if isinstance(choices, list) else ())}
     answer = numbered.get(fields["choice"]) if "choice" in fields else fields.get("answer")
     if answer is None:

@@ -23,7 +23,7 @@ LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener nore
 
 
 def list_of(concern: Concern) -> str | None:
-    """Return the URL of the task list for a concern on the overview page, or None if it has no list, as for replies."""
+    """Return the URL that lists the tasks behind a problem on the overview page, or None if there is no such list."""
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
@@ -33,7 +33,7 @@ def list_of(concern: Concern) -> str | None:
 
 
 def filter_of(group: FailureGroup, state: str) -> str:
-    """Return the query string that filters the task list to the tasks of a failure group."""
+    """Return the query string that lists a group of tasks that failed with the same cause."""
     since = None if state == RETRYING else f"{BAD_END_HOURS}h"
     criteria = {"state": state, "ended_since": since, "function": group.function, "queue": group.queue}
     return urlencode({name: value for name, value in criteria.items() if value} | {"cause": group.cause})
@@ -78,7 +78,7 @@ def at(seconds: float) -> str:
 
 
 def prose_and_json(value: Any, key: str) -> tuple[str, str]:
-    """Split a payload or result for display: return the readable text under `key`, and the remaining fields as JSON."""
+    """Split a payload or result for display into its main text, such as a prompt, and the other fields as JSON."""
     prose = ""
     value = masked(value)
     if isinstance(value, str) and value:

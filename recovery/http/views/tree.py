@@ -15,10 +15,10 @@ BAR_PERCENT_MIN: Final = 0.8
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """The row of one task in the tree.
+    """One task's row in the timeline of a request.
 
-    `life` is the bar for the task's whole lifetime, and `work` is the bar for its last attempt. Each bar is a pair of
-    start and width, in percent of the time axis.
+    The row has two bars: `life` spans the task's whole lifetime, and `work` spans its last attempt. Each bar is a
+    (start, width) pair, in percent of the time axis.
     """
 
     task: Task
@@ -39,7 +39,7 @@ class Tree:
 
 
 def tree_of(chain: Sequence[Task], now: float) -> Tree:
-    """Build the tree for the tasks of one request. `chain` must not be empty."""
+    """Build the timeline tree from the tasks of one request. There must be at least one task."""
     start = min(task.received_at for task in chain)
     seconds = max(max(task.ended_at or now for task in chain) - start, 0.001)
 

@@ -65,7 +65,7 @@ def demo(
 
 
 def prepare_tables(urls: list[str]) -> None:
-    """Create permanent demo tables in each database, for a role that may not create tables itself (--prepare)."""
+    """Create permanent demo tables (--prepare), so that a database user who cannot create tables can run the demo."""
     if not urls:
         raise Misconfigured("--prepare needs --url or --receiver-url.")
     for url in urls:
@@ -75,9 +75,9 @@ def prepare_tables(urls: list[str]) -> None:
 
 
 def demo_tables(url: str, stack: ExitStack) -> str:
-    """Create temporary demo tables, and return their prefix. They are dropped when `stack` closes.
+    """Create temporary tables for the demo, and return their prefix. They are dropped when the demo ends.
 
-    If the database role may not create tables, return the prefix of the tables made earlier with --prepare.
+    If the database user may not create tables, use the tables that were made earlier with --prepare.
     """
     prefix = f"demo_{secrets.token_hex(4)}_"
     try:
@@ -127,7 +127,7 @@ def run(queue: Queue, receiver: Receiver, url: str) -> None:
 
 
 def step(number: int, text: str, as_expected: object) -> None:
-    """Print a numbered step of the demo. If `as_expected` is false, print an error and exit instead."""
+    """Print a numbered step of the demo, or exit with an error if the step did not go as expected."""
     if not as_expected:
         print_error(f"This did not happen: {text} Please report it as a bug.")
         raise typer.Exit(1)

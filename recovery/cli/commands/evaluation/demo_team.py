@@ -46,9 +46,9 @@ The team is in {file}. Without a browser, use:
 
 
 def demo_team(url: str | None, table_prefix: str, port: int | None, stack: ExitStack) -> int:
-    """Run the demo team until a signal stops it, and return the exit code.
+    """Run the demo's team of scripted agents until a signal stops it, and return the exit code.
 
-    The demo's temporary files are deleted when `stack` closes.
+    The demo's temporary files are deleted when the caller's `ExitStack` closes.
     """
     # A TemporaryDirectory would be deleted as soon as the first forked process exits.
     folder = tempfile.mkdtemp(prefix="demo-")

@@ -73,10 +73,10 @@ def doctor(
 def _rehearsal_findings(
     queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None
 ) -> Iterator[Finding]:
-    """Replay the open requests against an App or handler, and yield a finding for each one that may not continue.
+    """Dry-run the open workflows against new code, and yield a finding for each one that may have a problem.
 
-    A finding means that the request would fail, would behave differently, or could not be checked. Finally, print the
-    number of requests with each outcome.
+    A workflow has a problem if it would fail, would behave differently, or could not be checked. The totals are printed
+    at the end.
     """
     from recovery.cli.input.apps import load_app  # These are slow to import.
     from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse

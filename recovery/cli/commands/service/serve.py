@@ -81,7 +81,7 @@ class ServeOptions(Options):
         return mistakes
 
     def suggested_options(self) -> dict[str, str | None]:
-        """Return no options, because clients see the suggested commands and must not learn the database's location."""
+        """Return no options to add to suggested commands, so that HTTP clients never see the database's URL."""
         return {}
 
     def page_url(self) -> str:

@@ -82,7 +82,7 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
-    """Return the service's options, updated with the database and settings of the workers' App if there is one."""
+    """Return the HTTP service's options, changed to use the same database and settings as the user's App, if any."""
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or bool(url_in_environment())
@@ -102,9 +102,9 @@ def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
 
 
 def _run_flags(context: Any, service: ServeOptions) -> int:
-    """Run the service without a team file, and return the exit code.
+    """Run `recovery up` without a TOML file, and return the exit code.
 
-    Any extra command-line arguments are used as `recovery work` options to start workers as well.
+    This starts the HTTP service. If the command line has `recovery work` options, it starts workers too.
     """
     workers: list[Member[Options]] = []
     if context.args:
