@@ -19,7 +19,7 @@ class Awaiting:
     """Base class for async wrappers, which call a synchronous object without blocking the event loop."""
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
-        """Run `call` with the wrapped synchronous object as its argument, and return the result."""
+        """Call a function with the underlying synchronous object as its argument, and return the result."""
         raise NotImplementedError
 
 
@@ -36,7 +36,7 @@ def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Aw
 
 
 class AsyncMethods(Awaiting, FormerQuiet):
-    """`Methods` for asyncio."""
+    """Coroutine versions of the queue's single-transaction methods."""
 
     send = awaited(Methods.send)
     send_all = awaited(Methods.send_all)

@@ -42,16 +42,16 @@ The limit stops many concurrent waits from using up the connections that other c
 
 
 class OpenArguments(SettingsArguments, total=False):
-    """The keyword arguments of `open`: the settings, plus `lazy`, which defers connecting until the first call."""
+    """The keyword arguments of `AsyncQueue.open()`: the settings, plus `lazy`, which connects only on first use."""
 
     lazy: bool
 
 
 async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
-    """Run `call` in the thread pool, and return its result.
+    """Run a function in a thread pool, and return its result.
 
-    If the coroutine is cancelled after `call` has started, it waits for the call and its transaction to end before it
-    raises CancelledError.
+    If the coroutine is cancelled while the function runs, it waits for the function to end before raising
+    CancelledError.
     """
     cancellations: list[BaseException] = []
     context = contextvars.copy_context()
@@ -82,7 +82,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
     _engine: sa.Engine | AsyncEngine | None = None
 
     def __init__(self, engine: sa.Engine | AsyncEngine, **settings: Unpack[OpenArguments]) -> None:
-        """Use your engine. Given an AsyncEngine, this opens its own connections with the same URL and arguments."""
+        """Use an existing engine. Given an AsyncEngine, this connects separately with the same URL and arguments."""
         inner: Any = getattr(engine, "sync_engine", engine)
         self._prepare(
             partial(self._sync_class if inner is engine else self._sync_class._for_async_engine, inner, **settings)
@@ -166,7 +166,7 @@ class AsyncDatabase(Awaiting, Generic[D]):
 
 
 class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
-    """`Queue` for asyncio. A function that you pass, such as the `report` of `purge`, is called in a thread."""
+    """The asyncio version of `Queue`. Callbacks that you pass to its methods run in a thread."""
 
     _sync_class = Queue
 
@@ -227,7 +227,7 @@ class AsyncQueue(AsyncDatabase[Queue], AsyncMethods, HasAsyncSession):
 
 
 def sync_queue(queue: Queue | AsyncQueue) -> Queue:
-    """Return the `Queue` that an `AsyncQueue` wraps, or the argument itself if it is already a `Queue`.
+    """Return the synchronous `Queue` behind an `AsyncQueue`. A plain `Queue` is returned unchanged.
 
     This blocks if the database has to be opened first.
     """
@@ -239,7 +239,7 @@ def sync_queue(queue: Queue | AsyncQueue) -> Queue:
 
 
 class AsyncReceiver(AsyncDatabase[Receiver]):
-    """`Receiver` for asyncio. `apply` is a plain function, and runs in a thread."""
+    """The asyncio version of `Receiver`. Its `apply` callback must be a plain function, and runs in a thread."""
 
     _sync_class = Receiver
 
@@ -247,7 +247,7 @@ class AsyncReceiver(AsyncDatabase[Receiver]):
     def open(
         cls, url: str | sa.URL | None = None, *, apply: Apply | None = None, **settings: Unpack[OpenArguments]
     ) -> Self:
-        """Open by URL, as `AsyncQueue.open` does. `apply` is called for each new reply: see `accept`."""
+        """Open a receiver's database by its URL. The `apply` callback is called for each new reply: see `accept`."""
         receiver = cls.__new__(cls)
         receiver._prepare(partial(Receiver.open, url, apply=apply, **settings))
         return receiver

@@ -43,7 +43,7 @@ class NotAccepted(RecoveryError):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of a delivery attempt, for `settle` to store. `duplicate` means the receiver already had the reply."""
+    """The result of one attempt to deliver a reply. `duplicate` is true if the receiver already had the reply."""
 
     delivered: bool
     duplicate: bool = False
@@ -59,15 +59,13 @@ class Outcome:
 
 
 class DeliveryAttempt:
-    """One attempt to deliver a claimed reply. Use `call` or `call_async` first, and then `settle`.
-
-    If the receiver raises one of `stored_errors`, the error is recorded as the outcome. Any other error propagates, and
-    the reply's lease is left to expire.
-    """
+    """One attempt to deliver a claimed reply: pass it to the receiver, and then store the outcome."""
 
     outcome: Outcome
     """The result of the attempt. It is set by `call` or `call_async`."""
 
+    # If the receiver raises one of `stored_errors`, the error is recorded as the outcome. Any other error propagates,
+    # and the reply's lease is left to expire.
     def __init__(self, claimed: Delivery, stored_errors: tuple[type[BaseException], ...] = (Exception,)) -> None:
         self._claimed = claimed
         self._stored_errors = stored_errors
@@ -85,7 +83,7 @@ class DeliveryAttempt:
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     def settle(self, settle: Callable[..., str]) -> Dispatched:
-        """Store the outcome by calling `settle`, which is a queue's `settle` method. Its errors propagate."""
+        """Store the outcome of the delivery with the given `Queue.settle` method, and return the reply's new state."""
         state = settle(self._claimed, **self.outcome.settled())
         return Dispatched(self._claimed.reply_id, state, self.outcome.duplicate)
 
@@ -100,7 +98,7 @@ class DeliveryAttempt:
 def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
     """Validate a receiver, and return whether its `accept` method is a coroutine function.
 
-    Raises Misconfigured if it has no `accept` method, or if that is asynchronous and `may_be_async` is false.
+    Raises Misconfigured if the method is missing, or if it is async and the caller does not allow that.
     """
     accept = getattr(receiver, "accept", None)
     if not callable(accept):
@@ -112,7 +110,7 @@ def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
 
 
 def outcome_of_answer(answer: object, delivery: Delivery) -> Outcome:
-    """Convert the return value of `accept` to an `Outcome`. Only a `Receipt` for this reply counts as delivered."""
+    """Convert a receiver's return value to a delivery `Outcome`. Only a `Receipt` for the same reply means success."""
     if inspect.isawaitable(answer):
         if inspect.iscoroutine(answer):
             answer.close()
@@ -144,10 +142,8 @@ def printable_error(error: BaseException) -> str:
 
 
 def _with_causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and, recursively, its causes, its contexts and the members of exception groups.
-
-    All of them have to be checked, because a wrapping exception often repeats the message of its cause.
-    """
+    """Yield an error and, recursively, its causes, its contexts and the members of exception groups."""
+    # All of them have to be checked for row data, because a wrapping exception often repeats its cause's message.
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]
     while waiting:

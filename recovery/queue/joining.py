@@ -28,7 +28,7 @@ AsyncBind: TypeAlias = "AsyncConnection | AsyncSession | async_scoped_session[An
 
 
 def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> Methods:
-    """Return the queue's methods bound to the transaction of a connection or session, after running `check` on it."""
+    """Return the queue's methods, bound to the transaction of the application's connection or session."""
     runner = savepoints_of(bind, settings)
     if check is not None:
         check(runner)
@@ -44,10 +44,10 @@ class CallerCheck:
         self._paths: WeakKeyDictionary[sa.Dialect, set[str]] = WeakKeyDictionary()
 
     def __call__(self, runner: Savepoints) -> None:
-        """Warn if the caller's connection uses a different database than the queue, and check its schema if needed.
+        """Validate a connection that was passed to `queue.on()`.
 
-        The schema is checked if the queue has not checked its own yet, or if the connection has a new search path that
-        contains the queue's tables. Raises SchemaMismatch if that check fails.
+        Logs a warning if it uses a different database than the queue. Raises SchemaMismatch if its tables need a
+        migration.
         """
         if self._own.stand_in is not None:
             return
@@ -60,6 +60,7 @@ class CallerCheck:
         # With a search path per tenant, each new path may refer to tables that have not been checked yet.
         path = "" if runner.settings.tables.schema else runner.caller.search_path
         paths = self._paths.setdefault(dialect, set())
+        # Check the schema if the queue has not checked its own yet, or if a new search path contains the tables.
         if path not in paths and (not is_checked or (path and runner.read(partial(_has_tables, runner.settings)))):
             try:
                 runner.read(lambda connection: check_schema(connection, runner.settings.tables))
@@ -88,7 +89,7 @@ def _has_tables(settings: Settings, connection: sa.Connection) -> bool:
 
 
 def is_same_database(connection: sa.Connection, transactions: Transactions) -> bool:
-    """Return whether a caller's connection uses the same database as the queue that owns `transactions`."""
+    """Return whether the application's connection uses the same database as the queue."""
     backend = backend_of(connection)
     own = transactions.unchecked()
     if connection.dialect is own.engine.dialect:
@@ -120,5 +121,5 @@ class AsyncJoined(AsyncMethods):
 
 
 def is_async(bind: object) -> bool:
-    """Return whether `bind` is one of SQLAlchemy's asyncio connections or sessions."""
+    """Return whether an object is one of SQLAlchemy's asyncio connections or sessions."""
     return is_instance(bind, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession", "async_scoped_session")

@@ -35,10 +35,8 @@ def _database_address(url: sa.URL) -> tuple[object, ...]:
 
 
 def default_schemas(first: Transactions, second: Transactions) -> set[str | None]:
-    """Return the default schemas of two queues if they share a database, and otherwise an empty set.
-
-    This connects to both queues, because different URLs can refer to the same database.
-    """
+    """Return the default schemas of two queues if they share a database, and otherwise an empty set."""
+    # Connect to both queues, because different URLs can refer to the same database.
     backend = backend_of(first.engine)
     if backend is not backend_of(second.engine):
         return set()

@@ -47,10 +47,10 @@ POLL_SECONDS: Final = (0.05, 0.5)
 
 
 class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
-    """Messages, tasks and replies in one database.
+    """A task queue whose messages, tasks and replies are stored in one database.
 
-    A queue has the methods of the repositories, and runs each call in its own transaction, so changes are durable when
-    the call returns. Threads that call `send`, `receive` or `finish` concurrently share a COMMIT.
+    Each method call commits its own changes, so they are durable when it returns. Threads that call `send`, `receive`
+    or `finish` concurrently share a COMMIT.
     """
 
     # ABCMeta lets `RemoteQueue` register itself as a virtual subclass.
@@ -159,9 +159,11 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def purge(self, report: Callable[[int], object] = lambda _: None) -> int:
         """Delete tasks that ended over `retention_seconds` ago (30 days by default), and return how many.
 
-        Everything that belongs to a task is deleted with it. A task is kept while one of its retries is open or still
-        retained. Receipts are kept twice as long. The purge runs in batches, so other connections can write in between.
-        `report` is called with the running total.
+        Everything that belongs to a task is deleted with it. A retried task is kept as long as any of its retries is
+        kept. Receipts are kept for twice the retention period.
+
+        The purge runs in batches, so other connections can write in between. The `report` callback receives the number
+        of tasks deleted so far.
         """
         return maintenance.purge(self._transactions, self.settings, report)
 
@@ -179,8 +181,8 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def reconcile(self) -> Reconciled:
         """Update all tasks and replies whose lease has expired or whose deadline has passed, one transaction each.
 
-        Workers and dispatchers do the same before each claim. This also cancels open calls whose caller has ended, and
-        wakes suspended tasks that have no open call (clause 11.9).
+        Workers and dispatchers do the same before each claim. This method also cancels child tasks whose workflow has
+        ended, and wakes workflows that have no child task left to wait for (clause 11.9).
         """
         unsettled: list[Unsettled] = []
         tasks = self._update_overdue(ClaimRepository, unsettled)
@@ -214,10 +216,9 @@ def database_runtime(queue: Queue) -> DatabaseRuntime:
 
 
 class PrincipalMethods(Methods):
-    """A queue's methods and runtime, acting on behalf of a principal that the service has authenticated.
+    """The queue's methods, acting on behalf of a client that the service has authenticated.
 
-    The principal is the sender of all messages. If `operates` is true it is the only operator, and otherwise there are
-    no operators.
+    That client is the sender of all messages. It has operator rights only if `operates` is true.
     """
 
     def __init__(self, queue: Queue, principal: str, *, operates: bool = False) -> None:
@@ -236,7 +237,7 @@ NOT_ENDED: Final = "The task has not ended yet. Wait again, or check its status 
 
 
 def wait_until(timeout_seconds: Duration) -> float:
-    """Validate the timeout of `wait`, and return the `time.monotonic()` value at which it expires."""
+    """Validate a timeout, and return the `time.monotonic()` value at which it expires."""
     return time.monotonic() + checked_seconds(timeout_seconds, "timeout_seconds", 0.0, WAIT_SECONDS_MAX)
 
 

@@ -28,7 +28,7 @@ class Receiver(Database, FormerRun):
         lazy: bool = False,
         **settings: Unpack[SettingsArguments],
     ) -> Self:
-        """Open a database by its URL: see `Queue.open`. `apply` is called for each new reply: see `accept`."""
+        """Open a receiver's database by its URL. The `apply` callback is called for each new reply: see `accept`."""
         check_apply(apply)
         receiver = super().open(url, lazy=lazy, **settings)
         receiver._apply = apply
@@ -44,11 +44,11 @@ class Receiver(Database, FormerRun):
         return self._receipts.accept(reply_id, payload, apply or self._apply)
 
     def seen(self, reply_id: str) -> bool:
-        """Return whether a receipt is stored for this reply. Check this before you replay a dead reply."""
+        """Return whether this receiver has already accepted a reply. Check this before you replay a dead reply."""
         return self._receipts.seen(reply_id)
 
     def effect_count(self) -> int:
-        """Return how many replies are stored. Each has taken effect once."""
+        """Return how many distinct replies this receiver has accepted."""
         return self._receipts.effect_count()
 
     @property

@@ -1,4 +1,4 @@
-"""Re-exports the public repositories from `recovery.repositories`, at their import path in 0.1.0 and 0.2.0."""
+"""Re-exports the repository classes, so that their import path from releases 0.1.0 and 0.2.0 keeps working."""
 
 from recovery.repositories import (
     InboxRepository,

@@ -1,4 +1,4 @@
-"""The warnings that the `resolve` command and the web page show before a person gives a task a result."""
+"""The warnings that are shown before a person manually gives a failed task a result."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from recovery.queue.queue import Queue
 
 
 def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
-    """Return warnings about giving a task a result: steps that would be skipped, or work that a retry may repeat."""
+    """Return warnings about manually giving a failed task a result, for example that workflow steps will be skipped."""
     task = story.task
     if task.reason is None or task.retried_as:
         return []

@@ -1,4 +1,4 @@
-"""Select the tasks that the commands and the web page list, retry, close or cancel for a given filter."""
+"""Select tasks by a filter, so that the command line and the web page can list, retry, close or cancel them."""
 
 from __future__ import annotations
 
@@ -35,29 +35,28 @@ def to_list(queue: Queue, wanted: TaskFilter, after: Task | None = None) -> Iter
 
 
 def lists_retried(wanted: TaskFilter) -> bool:
-    """Return whether a task list with this filter should include tasks that have been retried.
-
-    A list for a time range serves as a history, so it includes them. The exception is a filter with a state and no end
-    time, such as `--state failed --since 1h`, where the user wants to see what still needs action.
-    """
+    """Return whether a task list with this filter should include tasks that have been retried."""
+    # A list for a time range serves as a history, so it includes them. The exception is a filter with a state and no
+    # end time, such as `--state failed --since 1h`, where the user wants to see what still needs action.
     has_start = (wanted.since, wanted.ended_since) != (None, None)
     has_end = (wanted.until, wanted.ended_until) != (None, None)
     return has_end or (has_start and wanted.state is None)
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
-    """Yield the matching tasks for a bulk retry or close.
+    """Yield the tasks that match a filter, for a bulk retry or close.
 
-    Tasks that are already retried or closed are skipped. So are calls, which are retried together with their callers.
+    Tasks that are already retried or closed are skipped. Child tasks are skipped too, because they are retried with
+    their workflow.
     """
     tasks = found(queue, wanted, after, newest=newest)
     return (task for task in tasks if task.caller is None and task.resolved_at is None)
 
 
 def to_cancel(queue: Queue, wanted: TaskFilter) -> Iterator[Task]:
-    """Yield the matching tasks for a bulk cancellation. A filter without a state matches all open tasks.
+    """Yield the tasks that match a filter, for a bulk cancellation. A filter without a state matches all open tasks.
 
-    Calls are skipped if their caller also matches, because cancelling the caller cancels them.
+    A child task is skipped if its workflow also matches, because cancelling the workflow cancels the child.
     """
     callers = set()
     for state in CANCEL_ORDER if wanted.state in (None, OPEN) else [wanted.state]:

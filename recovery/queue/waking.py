@@ -30,10 +30,10 @@ Code that runs in the queue's thread pool checks it in order to end a long wait 
 
 
 class Watches:
-    """Creates context managers in which a background thread calls a `wake` callback when the database changes.
+    """Lets callers subscribe to database changes, such as new tasks, with a callback that runs in a background thread.
 
-    The callback may be called spuriously, and may be called late after an outage. With a `ManualClock`, it is never
-    called.
+    The callback may run when nothing has changed, and may run late after an outage. It never runs if the queue uses a
+    test clock.
     """
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
@@ -50,13 +50,14 @@ class Watches:
     ) -> Watching:
         """Return a context manager that calls `wake` when one of these queues has a claimable task.
 
-        Set `competes` if the caller stops watching once it gets a task. Only a few such callers are woken at a time.
+        Pass `competes=True` if you stop watching after you get one task. A new task then wakes only a few of the
+        callers that passed this option.
         """
         watch = partial(self._watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes, delay=delay)
         return self._watching([watch(topics.of_queue(name), key=name) for name in queues])
 
     def replies(self, recipients: Sequence[str] | None, wake: Wake) -> Watching:
-        """Return a context manager that calls `wake` when `claim_reply` would return a reply for these recipients."""
+        """Return a context manager that calls `wake` when a reply to these recipients becomes claimable."""
         default = [self._settings.principal or ANY_RECIPIENT]
         names = default if recipients is None else recipients and checked_names(recipients, "recipients")
         return self._watching([self._watch(topics.OUTBOX, self._of_recipients, name, wake) for name in names])

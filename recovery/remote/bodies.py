@@ -22,7 +22,7 @@ def claim_body(claim: Claim) -> dict[str, Any]:
 
 
 def message_body(message: NewMessage) -> dict[str, Any]:
-    """Serialize a message that is sent directly, as opposed to a follow-up message of a task."""
+    """Serialize a message that is sent on its own, rather than as part of finishing a task."""
     body = following_body(message) | {"message_id": message.message_id, "hops": message.hops}
     if message.keep is not None and message.has_generated_id:
         body["has_generated_id"] = True
@@ -30,7 +30,7 @@ def message_body(message: NewMessage) -> dict[str, Any]:
 
 
 def following_body(message: NewMessage) -> dict[str, Any]:
-    """Serialize a follow-up message of a task."""
+    """Serialize a message that a task sends, such as a follow-up task or a child task."""
     # Omit defaults, so that an older service accepts any message that uses no newer option.
     body = message.changed_options()
     if message.carried is not None:
@@ -43,12 +43,12 @@ def following_body(message: NewMessage) -> dict[str, Any]:
 
 
 def delay_body(delay: Duration | None) -> dict[str, Any]:
-    """Return a dict with the validated `delay` field, or an empty dict if `delay` is None."""
+    """Return the validated `delay` field for a request body, or an empty dict if there is no delay."""
     return {} if delay is None else {"delay": checked_delay(delay)}
 
 
 def update_body(update: Update) -> dict[str, Any]:
-    """Serialize one task update for an exchange, leaving out optional fields that have their default value."""
+    """Serialize a worker's update about one task, leaving out optional fields that have their default value."""
     body = {
         field.name: getattr(update, field.name)
         for field in fields(Update)
@@ -67,12 +67,12 @@ def update_body(update: Update) -> dict[str, Any]:
 
 
 def cost_body(cost: RunCost) -> dict[str, Any]:
-    """Serialize the cost of a run. `usd` is left out if the amount is unknown."""
+    """Serialize a cost that a task has reported, leaving out the amount if it is unknown."""
     return {"claim": claim_body(cost.claim), "run": cost.run} | ({} if cost.usd is None else {"usd": cost.usd})
 
 
 def identity_body(step: NewStep) -> dict[str, Any]:
-    """Serialize the fields by which later runs recognize a step, leaving out those that are not set."""
+    """Serialize the fields that identify a workflow step when it is replayed, such as its name."""
     identity = {"step_name": step.name, "arguments": step.arguments, "is_cleanup": step.is_cleanup or None}
     return {name: value for name, value in identity.items() if value is not None}
 
@@ -94,9 +94,7 @@ def _step_body(step: NewStep) -> dict[str, Any]:
 
 
 def _expiry_body(call: NewMessage) -> dict[str, Any]:
-    """Return the `expires_in` field of a call, or an empty dict if the call has an absolute deadline.
-
-    The field is sent even if it has the default value of 7 days. Without it, the call would inherit its caller's
-    deadline.
-    """
+    """Return the `expires_in` field for a child task's message, or an empty dict if it has an absolute deadline."""
+    # The field is sent even if it has the default value of 7 days. Without it, the child task would inherit its
+    # workflow's deadline.
     return {"expires_in": call.expires_in} if call.deadline is None else {}

@@ -81,11 +81,12 @@ class Client:
         repeatable: bool = False,
         wait_seconds: float = 0.0,
     ) -> Any:
-        """Send a request, and return the parsed response. Raises RecoveryError if the request fails.
+        """Send a request to the service, and return the parsed response. Raises RecoveryError if the request fails.
 
-        `task_id` and `claim` are used only to build errors. If the response is lost, a `repeatable` request is retried.
-        `wait_seconds` extends the timeout for a long poll.
+        With `repeatable=True`, the request is retried if its response is lost. `wait_seconds` extends the timeout for a
+        long poll.
         """
+        # `task_id` and `claim` are used only to build errors.
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         if data is not None and 0 < self.bytes_max < len(data):
             raise errors.InvalidEnvelope(
@@ -116,7 +117,7 @@ class Client:
             time.sleep(random.uniform(*PAUSE_SECONDS))
 
     def _send_within_rate(self, method: str, path: str, data: bytes | None, timeout: float) -> Any:
-        """Send a request. While the token's rate limit refuses it, wait and retry."""
+        """Send a request, waiting and retrying for as long as the service rejects it because of the rate limit."""
         while True:
             try:
                 return self._send_and_parse(method, path, data, timeout)
@@ -233,9 +234,9 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
 
 
 def with_token(url: sa.URL) -> sa.URL:
-    """Return the URL with the token, or the path of the token file, added from the environment if it has neither.
+    """Add the service token from the environment to a URL, so that another process can connect with the URL alone.
 
-    Another process can then connect with the URL alone.
+    If the token is in a file, the file's path is added instead. A URL that already has either is returned unchanged.
     """
     if url.password or FILE_OPTION in url.query:
         return url

@@ -23,7 +23,7 @@ WORKER_BYTES: Final = 60
 class RemoteService:
     """A client that adapts its requests to the service's protocol version.
 
-    It fetches that version, the token's rights and the service's limits when it is created.
+    When it is created, it fetches the protocol version, the token's rights and the service's limits.
     """
 
     def __init__(self, url: sa.URL) -> None:
@@ -72,12 +72,12 @@ class RemoteService:
         return self._client.call(method, path, body, **options)
 
     def use_claim(self, verb: str, claim: Claim, *, repeatable: bool = False, **fields: Any) -> Any:
-        """Post a claim and the other `fields` to `/claims/{verb}`, and return the parsed response."""
+        """Send a request about a claimed task to the service, and return the parsed response."""
         body = {"claim": claim_body(claim), **fields}
         return self.call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
     def check_actor(self, by: Actor) -> None:
-        """Raise Unauthorized if `by` names anyone other than the token's principal."""
+        """Raise Unauthorized if the caller tries to act under a name other than that of the token's owner."""
         name = by.principal if isinstance(by, AuthContext) else by
         if name not in (None, self.settings.principal):
             raise Unauthorized(
@@ -94,15 +94,13 @@ class RemoteService:
         return self.protocol >= protocol
 
     def require(self, protocol: int, feature: str, *, field: str | None = None) -> None:
-        """Raise the error from `too_old` unless the service supports `protocol`, the version that added `feature`."""
+        """Raise an error if the service's protocol version is too old for a feature."""
         if not self.supports(protocol):
             raise too_old(feature, field=field)
 
     def _check_v1_supports(self, method: str, path: str, body: Any) -> None:
-        """Raise InvalidEnvelope if a request uses a route or a field that a service with protocol 1 does not support.
-
-        Such a service, from release 0.1.0 (schema 0001), would silently ignore an unknown field.
-        """
+        """Raise InvalidEnvelope if a request needs a route or field that protocol version 1 lacks."""
+        # A service with protocol 1, from release 0.1.0 (schema 0001), would silently ignore an unknown field.
         route, _, query = path.partition("?")
         missing = missing_in_v1_service(method, route, [*parse_qs(query), *(body if type(body) is dict else ())])
         if missing is not None:
@@ -112,14 +110,14 @@ class RemoteService:
 def too_old(feature: str, *, field: str | None = None) -> RecoveryError:
     """Return the error for a feature that the service is too old to support.
 
-    The error is InvalidEnvelope if `field` is given, and Misconfigured otherwise.
+    The error is InvalidEnvelope if the feature is a field of a request, and Misconfigured otherwise.
     """
     sentence = f"The service is too old for {feature}. Upgrade the service."
     return Misconfigured(sentence) if field is None else InvalidEnvelope(sentence, field=field)
 
 
 def worker_name(owner: str) -> str:
-    """Shorten a worker's name to its last `WORKER_BYTES` bytes, so that the service accepts it."""
+    """Shorten a worker's name to the length that the service accepts, keeping the end of the name."""
     return checked_text(owner, "owner").encode()[-WORKER_BYTES:].decode(errors="ignore")
 
 

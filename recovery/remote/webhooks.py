@@ -52,7 +52,7 @@ class WebhookReceiver:
         self._path = address.request_uri
 
     def accept(self, reply_id: str, payload: str) -> Receipt:
-        """Post one reply. Return a receipt after a 2xx, and raise after anything else (clause 14.10)."""
+        """Post one reply to the webhook. Return a receipt for a 2xx status, and raise otherwise (clause 14.10)."""
         data = payload.encode()
         now = datetime.now(UTC)
         headers = self._headers | {

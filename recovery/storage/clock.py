@@ -48,10 +48,9 @@ NOW_ONCE: Final[sa.ScalarSelect[float]] = sa.select(NOW.label("now")).scalar_sub
 
 
 def host_time(connection: sa.Connection, clock: ManualClock | None) -> float | None:
-    """Return the value for the SQL parameter `now`.
+    """Return the current time as a SQL parameter, or None if the PostgreSQL server's clock is to be used instead.
 
-    This is the test clock's time if there is a test clock, and otherwise the host's time on SQLite. On PostgreSQL it is
-    None, so that the statement uses the server's clock.
+    If a test clock is set, its time is returned on both SQLite and PostgreSQL.
     """
     if clock is not None:
         return clock.now

@@ -1,6 +1,6 @@
 """Helpers that flush files to disk and delete folders.
 
-This module imports only the standard library, because the supervisor loads it without the rest of the package.
+This module must import only the standard library, because the supervisor process loads it on its own.
 """
 
 from __future__ import annotations

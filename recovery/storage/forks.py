@@ -37,15 +37,15 @@ def call_after_fork(reset: Callable[[], None]) -> None:
 
 
 def reset_after_fork(inherited: _ResetAfterFork) -> None:
-    """Register an object whose `reset` method is called in every forked child, before the child uses a connection."""
+    """Register an object, so that every forked child calls its `reset` method before using a connection."""
     notice_fork()  # Otherwise, an earlier fork could be detected later, and reset this object while it is in use.
     _objects.add(inherited)
 
 
 def abandon(inherited: object) -> None:
-    """Keep a permanent reference to an object that was inherited from the parent process.
+    """Keep an object that was inherited from the parent process alive forever.
 
-    Closing the object, or letting it be garbage-collected, would close the parent's connections.
+    If the object were garbage-collected, it would close the parent's connections.
     """
     _abandoned.append(inherited)
 
@@ -56,9 +56,9 @@ def has_unnoticed_fork() -> bool:
 
 
 def notice_fork() -> None:
-    """Run the registered reset callbacks if this process is a forked child that has not run them yet.
+    """Detect whether this process was forked, and if so, reset the state that it inherited from its parent.
 
-    Other threads that call this function block until the reset is complete.
+    The reset runs once per fork. Other threads that call this function wait until it is complete.
     """
     global _process_id
     if (process_id := os.getpid()) == _process_id:
@@ -79,11 +79,8 @@ def on_connect(_driver: Any, record: Any) -> None:
 
 
 def on_checkout(driver: Any, record: Any, pooled: Any) -> None:
-    """Make the pool replace a connection that was inherited from the parent process.
-
-    This is the `checkout` event listener of a prepared engine. It is needed because the application may use the engine
-    after a fork, before any call to the queue has detected the fork.
-    """
+    """Make the pool replace a connection that was inherited from the parent process. This is a `checkout` listener."""
+    # The application may use the engine after a fork, before any call to the queue has detected the fork.
     if record.info.get(PROCESS) != os.getpid():
         abandon(driver)
         record.dbapi_connection = pooled.dbapi_connection = None

@@ -1,7 +1,7 @@
-"""Group commit: concurrent calls from several threads share one transaction, and therefore one COMMIT.
+"""Group commit: concurrent writes from several threads share one transaction, and therefore one COMMIT.
 
-The first call runs immediately, in its own transaction. Calls that arrive in the meantime wait for it, and then run as
-one batch. Every wait has a timeout, because the thread being waited for may be blocked on a lock or be interrupted.
+The first write runs immediately, in its own transaction. Writes that arrive in the meantime wait for it, and then run
+as one batch. Every wait has a timeout, in case the thread that runs the batch is blocked or interrupted.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ That thread always reports back, unless it is interrupted at just the wrong mome
 
 
 class _Call(Generic[T, R]):
-    """A call that is waiting to run in a batch. If `answers` stays empty, the caller must run the call by itself."""
+    """One thread's write that is waiting to run in a batch, and its result once the batch has run."""
+
+    # If `answers` stays empty, the thread must run the write by itself.
 
     __slots__ = ("_wake", "answers", "is_over", "item", "may_be_stored")
 
@@ -50,13 +52,13 @@ class _Call(Generic[T, R]):
 
 
 class GroupCommit(Generic[T, R]):
-    """Batches concurrent calls. A single call runs as `one(item)`, and a batch runs as `many(items)`.
+    """Combines concurrent writes from several threads into one transaction.
 
-    Calls must be idempotent. If `many` raises, each caller retries its own item with `one`, so an error reaches only
-    the caller that caused it. If that retry also fails, and `many` may have committed the item, CommitUnknown is
-    raised.
+    The writes must be idempotent. If a batch fails, each thread retries its own write alone, so an error reaches only
+    the thread that caused it. CommitUnknown is raised if that retry fails and the batch may have been committed.
     """
 
+    # A single write runs as `one(item)`, and a batch runs as `many(items)`.
     def __init__(self, one: Callable[[T], R], many: Callable[[Sequence[T]], Sequence[R]]) -> None:
         self._run_one = one
         self._run_many = many
@@ -64,13 +66,13 @@ class GroupCommit(Generic[T, R]):
         reset_after_fork(self)
 
     def reset(self) -> None:
-        """Discard all waiting calls. This runs in a forked child, where the calling threads do not exist."""
+        """Discard all waiting writes. This runs in a forked child, where the threads that made them do not exist."""
         self._lock = threading.Lock()
         self._is_busy = False
         self._waiting: list[_Call[T, R]] = []
 
     def __call__(self, item: T) -> R:
-        """Process `item`, either alone or in a batch with other threads' items, and return its result."""
+        """Write one item, either alone or in a batch with other threads' items, and return its result."""
         notice_fork()
         call: _Call[T, R] = _Call(item)
         with self._lock:
@@ -128,10 +130,8 @@ class GroupCommit(Generic[T, R]):
                 call.wake()
 
     def _forget(self, call: _Call[T, R]) -> None:
-        """Remove a call from the waiting list, if it is still there.
-
-        That happens when its thread was interrupted, or when the batch was full.
-        """
+        """Remove a write from the list of writes that are waiting for a batch, if it is still there."""
+        # It is still there if its thread was interrupted, or if the batch was full.
         with self._lock:
             if call in self._waiting:
                 self._waiting.remove(call)

@@ -21,5 +21,5 @@ logger: Final = always_enabled_logger("recovery")
 
 @cache
 def warn_once(sentence: str) -> None:
-    """Log a warning, unless this process, or its parent before a fork, has already logged it."""
+    """Log a warning only the first time that it occurs. A forked child does not repeat its parent's warnings."""
     logger.warning("Warning: %s", sentence)

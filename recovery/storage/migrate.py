@@ -77,8 +77,9 @@ def alembic_upgrade(
     """Upgrade recovery's tables to `revision`, such as "0011". Call this in one of your own Alembic revisions.
 
     It uses Alembic's connection and transaction. Tables at this revision or a later one are left unchanged.
-    `alembic upgrade --sql` cannot inspect the tables, so it prints the SQL that upgrades them from `from_revision` or,
-    if you omit that, the SQL that creates them.
+
+    `alembic upgrade --sql` cannot inspect the tables, so pass their current revision as `from_revision`. Without that
+    argument, it prints the SQL that creates the tables.
     """
     from alembic import op
 
@@ -111,14 +112,14 @@ def migration_sql(
 
 
 def tables_for(backend: backends.Backend, schema: str | None, table_prefix: str) -> Tables:
-    """Return the tables that a queue with these settings uses."""
+    """Return the table definitions for a backend, schema and table prefix."""
     return Settings(schema=schema, table_prefix=table_prefix).for_backend(backend).tables
 
 
 def upgrade(url: sa.URL, tables: Tables, run: Run) -> str:
-    """Run the migration function `run` on a temporary engine, and return the resulting revision.
+    """Run a migration on the database at a URL, and return the resulting revision.
 
-    It runs in a new transaction, under a lock that keeps other processes from upgrading the same database.
+    The migration runs in a new transaction. A lock keeps other processes from upgrading at the same time.
     """
     if url.database and Path(url.database).parent == data_folder():
         make_data_folder()
@@ -138,10 +139,7 @@ def upgrade(url: sa.URL, tables: Tables, run: Run) -> str:
 
 
 def _upgrade_on(bind: sa.Engine | sa.Connection, tables: Tables, run: Run) -> str:
-    """Run the migration function `run` on the application's engine or connection, and return the resulting revision.
-
-    This works with any of the supported drivers.
-    """
+    """Run a migration on the application's own engine or connection, and return the resulting revision."""
     with _translating_errors(backends.backend_of(bind)), ExitStack() as stack:
         connection = stack.enter_context(bind.connect()) if isinstance(bind, sa.Engine) else bind
         stack.enter_context(plain_options(connection))
@@ -157,7 +155,7 @@ def _upgrade_on(bind: sa.Engine | sa.Connection, tables: Tables, run: Run) -> st
 
 @contextmanager
 def _all_or_nothing(connection: sa.Connection) -> Iterator[None]:
-    """Run the block atomically in a savepoint, after sending BEGIN if the driver would not send it."""
+    """Run the block in a savepoint, so that an error undoes all of it. A transaction is started first if necessary."""
     pooled: Any = connection.connection
     autocommits = getattr(pooled.dbapi_connection, "autocommit", None) is True or is_autocommit(connection)
     is_sqlite = connection.dialect.name == "sqlite"
@@ -204,10 +202,8 @@ def _run_checked(connection: sa.Connection, tables: Tables, run: Run) -> str:
 
 @contextmanager
 def _explaining_misplaced_tables(connection: sa.Connection, tables: Tables) -> Iterator[None]:
-    """Add repair instructions to a missing-table error if an earlier upgrade created tables in the wrong schema.
-
-    The misplaced tables are looked up before the block runs, because a failed transaction cannot run queries.
-    """
+    """Add repair instructions to a missing-table error if an earlier upgrade created tables in the wrong schema."""
+    # Look up the misplaced tables before the block runs, because a failed transaction cannot run queries.
     repair = sql_to_move_misplaced_tables(connection, tables)
     try:
         yield
@@ -261,10 +257,8 @@ def _migration_error(error: BaseException) -> RecoveryError | None:
 
 
 def _retry_while_busy(upgrade: Callable[[], str]) -> str:
-    """Call `upgrade`, and retry it for up to `WAIT_SECONDS` while it raises Busy.
-
-    Each attempt waits only briefly for its table locks, because all claims are blocked while it waits.
-    """
+    """Run a schema upgrade, and retry it for up to a minute while it raises Busy."""
+    # Each attempt waits only briefly for its table locks, because all claims are blocked while it waits.
     give_up_at = time.monotonic() + WAIT_SECONDS
     while True:
         try:

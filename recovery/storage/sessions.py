@@ -35,17 +35,20 @@ finishing: Final[WeakKeyDictionary[sa.Connection, str]] = WeakKeyDictionary()
 
 
 def is_session(bind: object) -> bool:
-    """Return whether `bind` is a Session or a scoped_session."""
+    """Return whether an object is a SQLAlchemy Session or scoped_session."""
     return is_instance(bind, "sqlalchemy.orm", "Session", "scoped_session")
 
 
 def savepoints_of(bind: Any, settings: Settings) -> Savepoints:
-    """Return a `Savepoints` runner for the transaction of a connection or session. Raises Misconfigured."""
+    """Return an object that runs functions in savepoints of the application's connection or session.
+
+    Raises Misconfigured if the connection or its transaction cannot be used.
+    """
     return (SessionSavepoints if is_session(bind) else Savepoints)(bind, settings)
 
 
 def current_savepoints(bind: Any, settings: Settings) -> Savepoints:
-    """Return a `Savepoints` runner for a connection or session, and begin a transaction first if none is open."""
+    """Return an object that runs functions in savepoints of a connection or session. Begins a transaction if needed."""
     if isinstance(bind, sa.Connection):
         if bind.closed:
             raise Misconfigured("The connection of this repository is closed. Make a new one with an open connection.")
@@ -65,18 +68,19 @@ def _connection_of(session: Session | scoped_session[Any]) -> sa.Connection:
 
 
 def session_of(bind: Any) -> Any:
-    """Return the current session of a scoped session. Any other `bind` is returned unchanged."""
+    """Return the actual session behind a scoped session. Any other object is returned unchanged."""
     is_async_scoped = is_instance(bind, "sqlalchemy.ext.asyncio", "async_scoped_session")
     return bind() if is_async_scoped or is_instance(bind, "sqlalchemy.orm", "scoped_session") else bind
 
 
 def check_same_session(bind: Any, session: object) -> None:
-    """Raise Misconfigured if the scoped session `bind` now resolves to a session other than `session`.
+    """Raise Misconfigured if a scoped session now refers to a different session than when `queue.on()` was called.
 
-    Committing that other session would not store the queue's writes. A scope that has no session is allowed: it is
-    assumed to be a helper thread, as with `asyncio.to_thread`, that works on behalf of `session`.
+    Committing the new session would not store the queue's writes.
     """
     with suppress(RuntimeError):  # Flask has no scope outside a context.
+        # A scope that has no session is allowed. It is assumed to be a helper thread, as with `asyncio.to_thread`, that
+        # works on behalf of `session`.
         if bind is not session and bind.registry.has() and bind() is not session:
             raise Misconfigured(
                 "queue.on() was called for the session of another thread or request. Call it again for each use."
@@ -84,7 +88,7 @@ def check_same_session(bind: Any, session: object) -> None:
 
 
 class SessionSavepoints(Savepoints):
-    """Runs functions on an ORM session's connection. Like a query, it begins the session's transaction if necessary."""
+    """Runs functions in savepoints of an ORM session's transaction, and begins that transaction if necessary."""
 
     def __init__(self, session: Session | scoped_session[Any], settings: Settings) -> None:
         self._bind = session
@@ -110,10 +114,8 @@ class SessionSavepoints(Savepoints):
         return super()._run_guarded(in_session)
 
     def _announce_changes(self) -> None:
-        """Notify listeners of the changed topics, after the session has committed if possible.
-
-        The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
-        """
+        """Notify other processes of a session's changes. If possible, wait until the session has committed."""
+        # The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
         if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
             super()._announce_changes()  # Notify now: a session that is bound to a connection may not commit it.
         elif changed := topics.pop_changed(self.connection):
@@ -128,11 +130,9 @@ _unannounced: Final[WeakKeyDictionary[Session, WeakKeyDictionary[sa.Connection, 
 
 
 def _announce_committed(session: Session) -> None:
-    """Send the deferred notifications of a session that has just committed. This is an `after_commit` listener.
-
-    The session still holds its connections at this point. Connections whose transaction was rolled back are already
-    closed, and are skipped.
-    """
+    """Notify other processes of the changes that a session has just committed. This is an `after_commit` listener."""
+    # The session still holds its connections at this point. Connections whose transaction was rolled back are already
+    # closed, and are skipped.
     by_connection = _unannounced[session]
     try:
         for connection in list(by_connection):
@@ -145,19 +145,18 @@ def _announce_committed(session: Session) -> None:
 
 
 def _raise_once(interruptions: list[BaseException], *_: object) -> None:
-    """Raise the saved exception on the first call, and do nothing on later calls.
-
-    SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
-    """
+    """Raise a saved exception on the first call, and do nothing on later calls."""
+    # SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
     if interruptions:
         raise interruptions.pop()
 
 
 def _announce_write(session: Session, table: sa.Table) -> None:
-    """Make the session's event listeners see a write, by executing a dummy ORM UPDATE that never reaches the database.
+    """Signal to a session's event listeners that the session has written to the database.
 
     Transaction managers such as zope.sqlalchemy roll a session back unless they have seen an ORM write.
     """
+    # Execute a dummy ORM UPDATE that never reaches the database.
     if not session.dispatch.do_orm_execute:
         return
     from sqlalchemy.engine.result import null_result
@@ -176,13 +175,11 @@ _mapped_classes: Final[dict[sa.Table, type]] = {}
 
 
 def _mapped_class(table: sa.Table) -> type:
-    """Return a cached ORM class that is mapped to `table` in a private registry.
-
-    The class is created again if the application has called `clear_mappers`.
-    """
+    """Return a cached ORM class that is mapped to a table. The application's own mappings are not affected."""
     from sqlalchemy.orm import registry
 
     mapped = _mapped_classes.get(table)
+    # The class is created again if the application has called `clear_mappers`.
     if mapped is None or sa.inspect(mapped, raiseerr=False) is None:
         mapped = type("RecoveryTask", (), {})
         registry().map_imperatively(mapped, table)
@@ -191,8 +188,6 @@ def _mapped_class(table: sa.Table) -> type:
 
 
 def is_instance(bind: object, module: str, *classes: str) -> bool:
-    """Return whether `bind` is an instance of one of the named classes, without importing their module.
-
-    The ORM is slow to import, and SQLAlchemy's asyncio extension requires greenlet.
-    """
+    """Return whether an object is an instance of one of the named classes, without importing their module."""
+    # The ORM is slow to import, and SQLAlchemy's asyncio extension requires greenlet.
     return any(isinstance(bind, getattr(sys.modules.get(module), name, ())) for name in classes)

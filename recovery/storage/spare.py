@@ -1,6 +1,6 @@
 """Cache the connection of the last write transaction, so that the next write can bypass the pool.
 
-Checking a connection out of the pool and back in takes about a tenth of the time of a claim.
+Using the pool would add about 10% to the time that it takes to claim a task.
 """
 
 from __future__ import annotations
@@ -26,16 +26,17 @@ _dropped_engines: Final[list[sa.Engine]] = []
 
 
 class Spare:
-    """Caches an idle connection from the queue's own engine. No lock is needed, because `list.pop` is atomic."""
+    """Caches one idle database connection, so that the next write can bypass the connection pool."""
+
+    # No lock is needed, because `list.pop` is atomic.
 
     def __init__(self) -> None:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Register cleanup hooks for an engine that the queue owns.
+        """Arrange for the cached connection to be closed when the queue's engine is disposed of.
 
-        Disposing of the engine then closes the cached connection, and garbage-collecting the queue disposes of the
-        engine.
+        The engine is also disposed of automatically if the queue is garbage-collected.
         """
         connections = self._connections  # The engine must not refer to this object, or it would never be collected.
         sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
@@ -66,38 +67,38 @@ class Spare:
             connection.close()
 
     def close(self) -> None:
-        """Disconnect the cached connection. Returning it to a disposed pool would leave it open."""
+        """Disconnect the cached connection, instead of returning it to the pool."""
+        # Returning it to a disposed pool would leave it open.
         _disconnect(self._connections)
 
     def abandon(self) -> None:
-        """Drop the cached connection without closing it. Used in a forked child, where it belongs to the parent."""
+        """Forget the cached connection without closing it. A forked child must not close its parent's connection."""
         _abandon_all(self._connections)
 
 
 class Extras:
-    """Closes idle connections other than the cached one, unless transactions overlap often enough to need them.
+    """Closes extra idle connections, so that a process keeps only one unless it often runs concurrent transactions."""
 
-    It has no lock, because a race between threads costs at most one connection.
-    """
+    # No lock is needed, because a race between threads costs at most one connection.
 
     def __init__(self) -> None:
         self._overlaps = 0
         self._overlap_at = 0.0
 
     def close_unless_needed(self, connection: sa.Connection) -> None:
-        """Close a connection that became idle while another one was cached, unless transactions keep overlapping."""
+        """Close an extra idle connection, unless concurrent transactions are frequent enough to need it."""
         self._overlaps += 1
         self._overlap_at = time.monotonic()
         if self._overlaps <= OVERLAPS_MAX:
             connection.invalidate()
 
     def note_failure(self) -> None:
-        """Record that a failed transaction returned its connections to the pool, so that `close_unused` closes them."""
+        """Record that a transaction failed, so that the idle connections it left in the pool are closed later."""
         self._overlaps = OVERLAPS_MAX + 1
         self._overlap_at = time.monotonic()
 
     def close_unused(self, engine: sa.Engine) -> None:
-        """Close the connections in the pool, if transactions have stopped overlapping."""
+        """Close the pool's idle connections if there have been no concurrent transactions recently."""
         if self._overlaps and time.monotonic() > self._overlap_at + OVERLAP_SECONDS:
             if self._overlaps > OVERLAPS_MAX:
                 engine.pool.dispose()

@@ -21,12 +21,12 @@ _CHANGED: Final = "recovery.changed_topics"
 
 
 def of_queue(queue: str) -> str:
-    """Return the topic that changes when a queue gets pending tasks."""
+    """Return the notification topic that signals new pending tasks in a queue."""
     return str(zlib.crc32(queue.encode()) % QUEUE_TOPICS)
 
 
 def add_changed(connection: sa.Connection, topic: str) -> None:
-    """Record that the connection's transaction has changed a topic."""
+    """Record a topic as changed by this transaction, so that threads waiting on the topic are notified."""
     connection.info.setdefault(_CHANGED, set()).add(topic)
 
 

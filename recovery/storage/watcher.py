@@ -1,10 +1,10 @@
 """Wake threads that are waiting for database changes.
 
-Each process has one watcher thread and one listening connection per database. When a topic changes, the watcher thread
-polls the database once on behalf of all the topic's watches, and wakes the waiters for which something is ready. If
-there are many workers, most of their watcher threads delay the poll briefly: see `WakeDelay`.
+Each process has one watcher thread per database, which listens for changes. After a change, it polls the database once
+on behalf of all waiting threads. It then wakes the threads that have something to do.
 
-Waiters also poll by themselves at a slow rate. This module therefore only reduces latency, and it raises no errors.
+Waiting threads also poll by themselves at a slow rate. This module therefore only reduces latency, and it raises no
+errors.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ logger = logging.getLogger("recovery")
 
 
 class Readiness(NamedTuple):
-    """The result of polling for one key, such as a queue name.
+    """The result of polling for something to do, such as a claimable task in one queue.
 
-    `ready_seconds` is the time for which an item has been ready, or None if nothing is ready. `next_seconds` is the
-    time until the next item becomes ready, or None if no item is scheduled.
+    `ready_seconds` is how long an item has been ready, or None if nothing is ready. `next_seconds` is the time until
+    the next item becomes ready, or None if no item is scheduled.
     """
 
     ready_seconds: float | None
@@ -67,14 +67,13 @@ It uses the listening connection if one is passed, and otherwise opens its own t
 
 
 class WakeDelay:
-    """An adaptive delay that stops all idle workers of a queue from polling at once after a notification.
+    """An adaptive delay that stops all idle workers from polling at once when a new task arrives.
 
-    Every worker receives each notification, but only one gets the task. A worker that has just had a task is therefore
-    woken immediately, and its delay doubles with each poll that is not followed by a task. `rivals` is the number of
-    other workers on the same queues, and limits the delay.
-
-    There is no lock, because a race costs only one extra poll or delay.
+    A worker that has just had a task gets no delay. The delay doubles each time that the worker polls without getting a
+    task. Its upper limit grows with the number of other workers on the same queues.
     """
+
+    # No lock is needed, because a race costs only one extra poll or delay.
 
     def __init__(self) -> None:
         self.rivals = 0
@@ -84,37 +83,36 @@ class WakeDelay:
         self._has_worked = False
 
     def reset(self) -> None:
-        """Reset the delay to zero. Call this when the worker has claimed or ended a task."""
+        """Reset the worker's polling delay to zero. Call this when the worker has claimed or ended a task."""
         self._seconds = 0.0
         self._has_worked = True
         if (interrupt := self.interrupt) is not None:
             interrupt()
 
     def count_look(self) -> None:
-        """Record a poll, and double the delay unless the worker has had a task since the previous poll."""
+        """Record that the worker polled for tasks, and double its delay if it got no task since the last poll."""
         if not self._has_worked:
             self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
         self._has_worked = False
 
     def longest_seconds(self) -> float:
-        """Return the upper bound of the next delay."""
+        """Return the longest time that the worker should wait before its next poll for tasks."""
         return self._seconds
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Watch:
-    """A subscription to a topic: `wake` is called when the polling function `look` finds something ready for `key`.
-
-    If `is_eager` is set, a notification for the topic can wake the watch directly, without a poll. `competes` marks
-    watches that claim the same rows; only a few of these are woken at a time.
-    """
+    """A request to be woken by a callback when something becomes ready in the database, such as a claimable task."""
 
     engine: sa.Engine
     topic: str
     look: PollFunction
     key: str
+    # It is called when the polling function `look` finds something ready for `key`.
     wake: Callable[[], object]
+    # If set, a notification for the topic can wake the watch directly, without a poll.
     is_eager: bool = False
+    # Marks watches that claim the same rows. Only a few of these are woken at a time.
     competes: bool = False
     delay: WakeDelay | None = None
 
@@ -127,9 +125,10 @@ class _Topic:
 
 
 class _Watcher:
-    """The background thread that listens for changes in one database. The module's `_lock` protects `topics`."""
+    """The background thread that listens for changes in one database."""
 
     def __init__(self, engine: sa.Engine) -> None:
+        # Protected by the module's `_lock`.
         self.topics: dict[str, _Topic] = {}
         self.linger_until = math.inf
         self.thread = threading.Thread(target=self._run, name="recovery-watch", daemon=True)
@@ -176,10 +175,7 @@ class _Watcher:
                 self._sleep(min(changes.read_at, self._poll_if_due(), self.linger_until))
 
     def _watched_topics(self) -> list[str] | None:
-        """Return the names of the watched topics.
-
-        If the thread has been idle long enough to exit, this unregisters the watcher and returns None instead.
-        """
+        """Return the names of the watched topics, or None if the idle watcher thread should now exit."""
         with _lock:
             if time.monotonic() < self.linger_until:
                 return list(self.topics)
@@ -223,7 +219,7 @@ class _Watcher:
         _wake(eager)
 
     def _delays(self) -> set[WakeDelay]:
-        """Return the `WakeDelay` of every watch, or an empty set if any watch must be woken without a delay."""
+        """Return the polling delays of all waiting workers, or an empty set if any waiter must be woken immediately."""
         delays = set()
         with _lock:
             for topic in self.topics.values():
@@ -234,10 +230,8 @@ class _Watcher:
         return delays
 
     def _wait_for_rivals(self) -> bool:
-        """Sleep for a random fraction of the wake delay, so that other workers can claim new tasks first.
-
-        Returns whether there was a delay. Notifications that arrive in the meantime stay unread in the socket.
-        """
+        """Sleep for a short random time, so that other workers can claim new tasks first. Return whether it slept."""
+        # Notifications that arrive in the meantime stay unread in the socket.
         delays = self._delays()
         for delay in delays:
             delay.interrupt = self.interrupt
@@ -253,13 +247,11 @@ class _Watcher:
             return min((max(topic.poll_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
 
     def _poll_if_due(self) -> float:
-        """Poll the topics that are due, and return the monotonic time at which to call this method again.
-
-        If any topic was polled, the returned time is already in the past.
-        """
+        """Poll the database for each topic whose poll is due, and return the monotonic time for the next call."""
         now = time.monotonic()
         watches: dict[PollFunction, list[Watch]] = defaultdict(list)
         with _lock:
+            # If any topic is polled now, this time is already in the past.
             again_at = self._next_poll_at()
             for topic in self.topics.values():
                 if max(topic.poll_at, topic.rest_until) <= now:
@@ -321,7 +313,7 @@ _watchers: dict[sa.URL, _Watcher] = {}
 
 @contextmanager
 def watching(engine: sa.Engine, watches: Sequence[Watch]) -> Iterator[None]:
-    """Register watches for the duration of the block. Entering and leaving the block never wait for the database."""
+    """Subscribe to database changes while the block runs. Subscribing and unsubscribing never wait for the database."""
     notice_fork()
     with _lock:
         watcher = _watchers.get(engine.url)
@@ -337,7 +329,7 @@ def watching(engine: sa.Engine, watches: Sequence[Watch]) -> Iterator[None]:
 
 
 def close_if_unused(engine: sa.Engine) -> None:
-    """Close the listening connection of a database now, unless something in this process still watches it."""
+    """Close the connection that listens for a database's changes, unless a thread is still waiting for changes."""
     notice_fork()
     with _lock:
         watcher = _watchers.get(engine.url)

@@ -83,7 +83,7 @@ _MAY_COMMIT: Final = "recovery.may_commit"
 
 
 def backend_of(bind: sa.Connection | sa.Engine) -> Backend:
-    """Return the backend of an engine or connection. Raises Misconfigured for any other database."""
+    """Return the SQLite or PostgreSQL backend for an engine or connection. Raises Misconfigured for other databases."""
     backend = _BACKENDS.get(bind.dialect.name)
     if backend is None:
         raise Misconfigured(f"recovery works with SQLite and PostgreSQL, not with {bind.dialect.name}.")
@@ -126,24 +126,19 @@ def open_engine(
 
 
 def lend_credentials(engine: sa.Engine, url: str) -> None:
-    """Make all engines that are later opened for `url` use the credentials and TLS settings of `engine`.
-
-    A worker process calls this with the application's engine.
-    """
+    """Make future engines for a URL connect with the credentials and TLS settings of the application's engine."""
     _credential_sources[parse_url(url)] = engine, copy_context()  # Listeners may need the current Flask app.
 
 
 def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if `url` could connect to an engine's server without the TLS that the engine requires."""
+    """Raise Misconfigured if the application's engine requires TLS, but the queue's URL for that server does not."""
     if read_url(url).get_backend_name() == engine.dialect.name:
         backend_of(engine).check_tls(parse_url(url), engine)
 
 
 def needs_application_credentials(engine: sa.Engine, url: str | sa.URL) -> bool:
-    """Return whether connecting to `url` requires credentials that application code supplies to `engine`.
-
-    This can be true only if the URL has the same server, database and user as the engine.
-    """
+    """Return whether connecting to a URL requires credentials from the application's code."""
+    # The engine's credentials apply only to a URL with the same server, database and user.
     urls = (engine.url, read_url(url))
     logins = {
         (parsed.get_backend_name(), parsed.host, parsed.port or 5432, parsed.database, parsed.username)
@@ -153,10 +148,8 @@ def needs_application_credentials(engine: sa.Engine, url: str | sa.URL) -> bool:
 
 
 def is_url_of(engine: sa.Engine, url: str | sa.URL) -> bool:
-    """Return whether `url` is the engine's URL, ignoring the driver name.
-
-    The URL may also include the engine's `connect_args` as options.
-    """
+    """Return whether a URL matches an engine's URL, ignoring the driver name."""
+    # The URL may also include the engine's `connect_args` as options.
     with suppress(Misconfigured):  # The URL of a service, or an engine that the queue cannot use.
         return parse_url(url) in (parse_url(engine.url), parse_url(backend_of(engine).url_of(engine)))
     return False
@@ -179,7 +172,7 @@ def open_async_engine(url: str | sa.URL, *, pool_size: int = 5, busy_seconds: Du
 def engine_without_connections() -> sa.Engine:
     """Return a placeholder engine that raises Misconfigured on every attempt to connect.
 
-    It is used for a queue on an in-memory database, which only the caller's own connection can reach.
+    A queue uses it for an in-memory database, because a new connection cannot reach such a database.
     """
 
     def refuse() -> None:
@@ -192,7 +185,7 @@ def engine_without_connections() -> sa.Engine:
 
 
 def engine_without_driver(url: str | sa.URL, reason: str) -> sa.Engine:
-    """Return a placeholder engine for a lazy queue whose driver is not installed. Connecting raises Misconfigured."""
+    """Return a placeholder engine for when the database driver is not installed. Connecting raises Misconfigured."""
 
     def refuse() -> NoReturn:
         raise Misconfigured(reason)
@@ -237,16 +230,16 @@ def _prepare(engine: sa.Engine) -> sa.Engine:
 
 
 def without_row_logs(engine: sa.Engine) -> sa.Engine:
-    """Stop SQLAlchemy from logging result rows, which contain payloads, and return the engine.
+    """Stop an engine from logging result rows, which contain payloads, and return the engine.
 
-    Call this again for any copy of the engine that `execution_options` creates.
+    Copies made with `engine.execution_options()` do not inherit this, so call it for each copy too.
     """
     sqlalchemy_internals.hide_rows(engine)
     return engine
 
 
 def allow_commit(connection: sa.Connection) -> None:
-    """Mark the connection's next COMMIT as coming from the library, so that `_on_commit` does not reject it."""
+    """Allow the connection's next COMMIT. Without this call, committing a library-owned transaction raises an error."""
     connection.info[_MAY_COMMIT] = True
 
 

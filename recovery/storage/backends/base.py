@@ -55,10 +55,10 @@ class Begin:
 
 
 class Caller(NamedTuple):
-    """The relevant settings of a caller's database session.
+    """The PostgreSQL settings of an application's connection that affect the library's queries.
 
-    `search_path` lists the schemas in which tables are looked up. `rounds_floats` is true if the session would return
-    timestamps with reduced precision.
+    `search_path` lists the schemas in which tables are looked up. `rounds_floats` is true if the connection would
+    return timestamps with reduced precision.
     """
 
     search_path: str = ""
@@ -74,10 +74,10 @@ class Rows(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The result of `Listener.read`.
+    """The database changes that a listener has detected, as sets of topics (labels for the changed data).
 
-    `certain` contains the topics that have changed, and `possible` contains the topics that may have changed. `read_at`
-    is the monotonic time by which `read` must be called again.
+    The topics in `certain` have changed, and those in `possible` may have changed. `read_at` is the monotonic time by
+    which the listener must be read again.
     """
 
     certain: Collection[str]
@@ -92,13 +92,14 @@ class Listener(Protocol):
     """A file descriptor that becomes readable when a notification arrives, or None if the listener must be polled."""
 
     def read(self, topics: Collection[str]) -> Changes:
-        """Return the changes since the last call, without blocking. `topics` lists the watched topics."""
+        """Return which of the watched topics have changed since the last call, without blocking."""
         ...
 
     def lent(self) -> AbstractContextManager[sa.Connection | None]:
-        """Return a context manager that provides the listening connection for queries, or None if it cannot run any.
+        """Lend out the listener's connection for queries during a `with` block.
 
-        Call `read` afterwards, before waiting on the socket again.
+        The block gets None if this listener cannot lend its connection. Call `read` after the block, because
+        notifications may have arrived during the queries.
         """
         ...
 
@@ -123,7 +124,7 @@ class Backend(Protocol):
     """`compiled.execute`, bound to this database's driver. It takes a connection, a statement and parameters."""
 
     def checked_url(self, url: sa.URL) -> sa.URL:
-        """Return the URL, normalized for the library's own driver. Raises Misconfigured if the URL is not supported."""
+        """Return a database URL, changed to use the library's own driver. Raises Misconfigured if it is unsupported."""
         ...
 
     def engine(self, url: sa.URL, *, create: bool, pool_size: int, busy_seconds: float) -> sa.Engine:
@@ -135,23 +136,26 @@ class Backend(Protocol):
         ...
 
     def sync_engine_for(self, engine: sa.Engine, busy_seconds: float) -> sa.Engine:
-        """Return a new synchronous engine for an AsyncEngine's database. Pass the AsyncEngine's `sync_engine`."""
+        """Return a new synchronous engine for the same database as an AsyncEngine.
+
+        The argument is the AsyncEngine's `sync_engine` attribute.
+        """
         ...
 
     def url_of(self, engine: sa.Engine) -> sa.URL:
-        """Return a URL that the queue can use to connect to the same database as `engine`. Raises Misconfigured."""
+        """Return a URL for the queue to connect to an engine's database. Raises Misconfigured if there is none."""
         ...
 
     def check_tls(self, url: sa.URL, engine: sa.Engine) -> None:
-        """Raise Misconfigured if a URL could connect without the TLS that a caller's engine requires."""
+        """Raise Misconfigured if the application's engine requires TLS, but the queue's URL does not."""
         ...
 
     def connect_like(self, own: sa.Engine, engine: sa.Engine, context: Context | None = None) -> None:
-        """Make the engine `own` connect with the same TLS settings and credentials as the caller's `engine`."""
+        """Make the queue's engine connect with the same TLS settings and credentials as the application's engine."""
         ...
 
     def needs_code_to_connect(self, engine: sa.Engine) -> bool:
-        """Return whether the engine gets connection settings from application code, so that its URL is not enough."""
+        """Return whether an engine depends on application code, such as a password function, in order to connect."""
         ...
 
     def check_engine(self, engine: sa.Engine) -> None:
@@ -159,25 +163,27 @@ class Backend(Protocol):
         ...
 
     def check_own_engine(self, engine: sa.Engine) -> None:
-        """Raise Misconfigured if an engine cannot run the library's own transactions, even if `queue.on` accepts it."""
+        """Raise Misconfigured if the queue cannot use this engine for its own transactions."""
         ...
 
     def prepare_for_queue(self, engine: sa.Engine) -> None:
-        """Finish any setup that a migration could not do inside the caller's transaction, such as enabling WAL mode."""
+        """Finish setting up the database when a queue is opened, for example by enabling WAL mode.
+
+        A migration cannot do this setup if it runs inside the application's transaction.
+        """
         ...
 
     def explain_missing(self, connection: sa.Connection, table: sa.Table) -> str | None:
-        """Return a message that explains why a table was not found, or None if the database just needs a migration.
+        """Return the likely reason why a table was not found, such as a wrong search path.
 
-        If the table has an explicit schema, a migration may be needed even when a message is returned.
+        Returns None if the database only needs a migration.
         """
+        # If the table has an explicit schema, a migration may be needed even when a message is returned.
         ...
 
     def is_same_database(self, connection: sa.Connection, own: sa.Engine, read_own: Callable[..., Any]) -> bool:
-        """Return whether a caller's connection and the engine `own` point to the same database.
-
-        `read_own(work)` runs a read-only function on a connection from `own`.
-        """
+        """Return whether the application's connection and the queue's engine point to the same database."""
+        # `read_own(work)` runs a read-only function on a connection from `own`, the queue's engine.
         ...
 
     def check_database(self, connection: sa.Connection) -> None:
@@ -189,13 +195,13 @@ class Backend(Protocol):
         ...
 
     def check_caller(self, connection: sa.Connection) -> Caller:
-        """Return the settings of a caller's database session. Raises Misconfigured if its transaction is unusable."""
+        """Validate the application's transaction, and return its connection's settings. Raises Misconfigured."""
         ...
 
     def own_settings(self, connection: sa.Connection, caller: Caller, by_index: bool) -> AbstractContextManager[None]:
-        """Return a context manager that applies the library's session settings inside the caller's transaction.
+        """Return a context manager that temporarily applies the library's settings to the application's connection.
 
-        Use it inside a savepoint. If the block raises, the savepoint must be rolled back to restore the settings.
+        Use it inside a savepoint, because after an error only a rollback restores the original settings.
         """
         ...
 
@@ -204,14 +210,14 @@ class Backend(Protocol):
         ...
 
     def beginning_before_writes(self, connection: sa.Connection) -> AbstractContextManager[None]:
-        """Return a context manager in which BEGIN is sent before any write, savepoint or DDL statement.
+        """Return a context manager that sends BEGIN before the first write, savepoint or DDL statement.
 
-        This ensures that rolling back the caller's transaction undoes all of them.
+        Without that BEGIN, SQLite could commit those statements immediately, and a rollback would not undo them.
         """
         ...
 
     def lock_principals(self, connection: sa.Connection) -> None:
-        """Acquire a lock that serializes the transactions that assign a principal name to a token or a webhook."""
+        """Acquire the lock that stops a token and a webhook from being created with the same name at the same time."""
         ...
 
     def prepare_engine(self, engine: sa.Engine) -> None:
@@ -223,7 +229,7 @@ class Backend(Protocol):
         ...
 
     def lift_time_limit(self, connection: sa.Connection) -> None:
-        """Disable the client-side response timeout for this transaction, so that a long migration can finish."""
+        """Disable the client's response timeout for this transaction, so that a long migration can finish."""
         ...
 
     def on_connect(self, driver: Any, record: Any) -> None:
@@ -231,7 +237,8 @@ class Backend(Protocol):
         ...
 
     def on_begin(self, connection: sa.Connection) -> None:
-        """Handle SQLAlchemy's `begin` event. The execution option `BEGIN_OPTION` holds the transaction's options."""
+        """Handle SQLAlchemy's `begin` event, which fires when a transaction starts."""
+        # The execution option `BEGIN_OPTION` holds the transaction's options.
         ...
 
     def after_begin(self, connection: sa.Connection, begin: Begin) -> None:
@@ -262,15 +269,15 @@ class Backend(Protocol):
         ...
 
     def check_commit(self, connection: sa.Connection) -> None:
-        """Check a transaction after its COMMIT, and raise an error if its outcome cannot be trusted.
+        """Raise an error if the transaction that was just committed cannot be trusted.
 
-        PostgreSQL raises CommitUnknown if the commit may not have reached the synchronous standby. SQLite raises
-        `LocksLost` if the process lost its file locks during a read.
+        On PostgreSQL, this raises CommitUnknown if the commit may not have reached the synchronous standby. On SQLite,
+        it raises `LocksLost` if the process lost its file locks during a read.
         """
         ...
 
     def notify(self, connection: sa.Connection, topics: Collection[str]) -> None:
-        """Notify listeners that topics have changed: at commit if a transaction is open, and otherwise immediately."""
+        """Notify other connections of changed data. Inside a transaction, the notification is delivered on commit."""
         ...
 
     def listener(self, connection: sa.Connection) -> Listener | None:
@@ -289,7 +296,7 @@ class Backend(Protocol):
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
     ) -> Rows:
-        """Run an UPDATE, and then run an INSERT if the UPDATE changed exactly `len(rows)` rows."""
+        """Run an UPDATE, and then insert N rows. The INSERT is skipped unless the UPDATE changed exactly N rows."""
         ...
 
     def update_each(
@@ -300,15 +307,13 @@ class Backend(Protocol):
         by_number: Mapping[int, Sequence[Any]],
         shared: Mapping[str, Any],
     ) -> Rows:
-        """Update several rows, each with different values.
-
-        `by_number` maps each row's number to its new values for the columns `names`. The values in `shared` are written
-        to every row.
-        """
+        """Update several rows of a table, each with its own values."""
+        # `by_number` maps the `number` column of each row to its new values for the columns `names`. The values in
+        # `shared` are written to every row.
         ...
 
     def insert_new(self, table: sa.Table, *key: str) -> sa.Insert:
-        """Return an INSERT that skips rows whose `key` is already stored."""
+        """Return an INSERT ... ON CONFLICT DO NOTHING statement for the given key columns."""
         ...
 
     def translate(self, error: Exception, phase: Phase) -> RecoveryError:
@@ -341,7 +346,7 @@ def reported(error: BaseException, field: Literal["message_detail", "source_func
 
 
 def unwrapped(error: Exception) -> Exception:
-    """Return the application exception that SQLAlchemy wrapped in a StatementError while preparing a statement.
+    """Return the application's own exception if SQLAlchemy wrapped it in a StatementError.
 
     Any other error is returned unchanged.
     """
@@ -380,12 +385,9 @@ def safe_details(error: BaseException) -> str:
 
 
 def remove_values(error: BaseException) -> None:
-    """Strip statement parameters and row data from a database error, in place.
-
-    The error becomes the cause of another exception, and so may be logged. Data can get into it in three ways:
-    SQLAlchemy prints the parameters, PostgreSQL quotes the row that violated a constraint, and a trigger can raise any
-    message.
-    """
+    """Strip statement parameters and row data from a database error in place, so that it is safe to log."""
+    # Data can get into an error in three ways: SQLAlchemy prints the parameters, PostgreSQL quotes the row that
+    # violated a constraint, and a trigger can raise any message.
     if isinstance(error, StatementError):
         error.hide_parameters = True
     driver = original(error)
@@ -408,10 +410,8 @@ def remove_values(error: BaseException) -> None:
 
 
 def _without_values(message: str | None, sqlstate: str | None, context: str | None) -> str | None:
-    """Return a PostgreSQL error message, or a placeholder if the message may contain stored data.
-
-    That is the case for errors raised inside a function, and for data exceptions (SQLSTATE class 22).
-    """
+    """Return a PostgreSQL error message, or a placeholder if the message may contain stored data."""
+    # Errors raised inside a function may quote data, and so may data exceptions (SQLSTATE class 22).
     if context or (sqlstate or "").startswith("22"):
         return f"SQLSTATE {sqlstate}. The message may quote stored data: read it in the server's log."
     return message

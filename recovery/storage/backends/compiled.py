@@ -1,10 +1,10 @@
-"""Compile SQLAlchemy Core statements once, and execute them directly on the driver.
+"""Compile SQLAlchemy Core statements once, and execute them directly on the database driver.
 
-SQLAlchemy's overhead for a cached statement is greater than the time SQLite needs to run it. SQLAlchemy is bypassed
-only if nothing logs or listens to statements: see `Begin.is_unobserved`.
+This is faster, because SQLAlchemy's overhead is greater than the time that SQLite needs to run a statement. SQLAlchemy
+is bypassed only if the application neither logs statements nor listens for them.
 
-A statement is compiled here the second time that the same object is executed. Statements that are rebuilt for each call
-therefore go through SQLAlchemy and its cache.
+A statement object is compiled on its second execution. Statements that are rebuilt for each use therefore still go
+through SQLAlchemy.
 """
 
 from __future__ import annotations
@@ -24,11 +24,9 @@ Answer = tuple[Sequence[Sequence[Any]], int]
 
 
 class Compiled:
-    """A statement compiled for one database: its SQL text, and the order and defaults of its parameters.
+    """A statement compiled for one database: its SQL text, and the order and defaults of its parameters."""
 
-    It must not hold a reference to the original statement, which is its key in a weak dictionary.
-    """
-
+    # Do not keep a reference to the original statement, which is this object's key in a weak dictionary.
     def __init__(self, compiled: Any, columns: sa.ColumnCollection[str, Any]) -> None:
         binds = {name: bind for bind, name in compiled.bind_names.items()}
         dialect = compiled.dialect
@@ -66,10 +64,8 @@ _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]]
 
 
 def mark_reusable(statement: sa.Executable) -> sa.Executable:
-    """Mark a statement as reusable, so that it is compiled and cached on its first execution instead of its second.
-
-    This saves SQLAlchemy from compiling it as well.
-    """
+    """Mark a statement as reusable, so that it is compiled and cached on its first execution instead of its second."""
+    # This saves SQLAlchemy from compiling the statement as well.
     _compiled[statement] = {}
     return statement
 
@@ -110,11 +106,9 @@ def _cached_compile(driver: Driver, connection: sa.Connection, statement: Any, n
 
 
 def _compile(statement: Any, dialect: sa.Dialect, names: list[str]) -> Compiled | None:
-    """Compile a statement for direct execution, or return None if it has to go through SQLAlchemy.
-
-    SQLAlchemy is needed if each execution has to expand a list parameter or compute a default value.
-    """
+    """Compile a statement to run directly on the driver, or return None if only SQLAlchemy can run it."""
     compiled = statement.compile(dialect=dialect, column_keys=names)
+    # SQLAlchemy is needed if each execution has to expand a list parameter or compute a default value.
     if compiled.post_compile_params or compiled.literal_execute_params or compiled.prefetch:
         return None
     return Compiled(compiled, statement.exported_columns)

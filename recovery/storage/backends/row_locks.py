@@ -20,9 +20,9 @@ SWAP_TIMEOUT: Final = sa.text(
 
 @cache
 def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
-    """Return an upsert statement that inserts each row, or locks it if it already exists.
+    """Return a statement that inserts rows, or locks them if they already exist.
 
-    Only `column` is updated in an existing row. The statement returns both the inserted and the existing rows.
+    In an existing row, it updates only the given column. It returns all rows, whether new or existing.
     """
     insert = sqlite.insert(table) if dialect == "sqlite" else postgresql.insert(table)
     changes = {column: insert.excluded[column]}
@@ -30,11 +30,11 @@ def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
 
 
 def try_locking(connection: sa.Connection, lock: Callable[[], object], wait_ms: int) -> bool:
-    """Call `lock` in a savepoint with a lock timeout of `wait_ms`, and return whether it succeeded.
+    """Run a function that locks rows, with a short lock timeout. Return False if it timed out.
 
-    After a timeout, the savepoint is rolled back. On SQLite, this returns True without calling `lock`, because a writer
-    already holds the lock on the whole database.
+    The function runs in a savepoint, so the transaction stays usable after a timeout.
     """
+    # On SQLite, a writer already holds the lock on the whole database.
     if connection.dialect.name == "sqlite":
         return True
     try:

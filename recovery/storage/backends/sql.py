@@ -77,11 +77,13 @@ def _rounded_down(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class is_any(FunctionElement[bool]):  # noqa: N801 - a SQL function
-    """The condition `column IN (subquery)`, written so that PostgreSQL cannot turn it into a join.
+    """The SQL condition `column IN (subquery)`, written so that PostgreSQL cannot turn it into a join.
 
-    A join can get a bad plan. If autovacuum analyzed a table while all its rows were uncommitted or deleted, PostgreSQL
-    estimates that the table has one row, and scans all of it.
+    With outdated statistics, a join can make PostgreSQL scan the whole table.
     """
+
+    # If autovacuum analyzed a table while all its rows were uncommitted or deleted, PostgreSQL estimates that the table
+    # has one row.
 
     inherit_cache = True
 
@@ -93,10 +95,10 @@ def _is_any(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
-    """The condition `column = value`, written so that PostgreSQL has to look the value up in the column's index.
+    """The SQL condition `column = value`, written so that PostgreSQL has to use the column's index.
 
-    With a plain `=`, a plan that was cached while the table was small may scan the whole table, for a join or for a
-    sort order. If the query needs ordered rows, put this column first in ORDER BY.
+    With a plain `=`, PostgreSQL may keep scanning the whole table because the table was once small. If the query has an
+    ORDER BY, put this column first in it.
     """
 
     inherit_cache = True
@@ -109,9 +111,9 @@ def _is_same(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class text_after(FunctionElement[str]):  # noqa: N801 - a SQL function
-    """A SQL function that extracts the part of `text` between `start` and the next double quote.
+    """The SQL function `text_after(text, start)`, which extracts the text between `start` and the next double quote.
 
-    Call it as `text_after(text, start)`. It returns NULL if there is no such part.
+    It returns NULL if there is no match.
     """
 
     type = sa.Text()

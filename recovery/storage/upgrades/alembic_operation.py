@@ -13,10 +13,7 @@ from alembic.operations import MigrateOperation
 
 
 class UpgradeRecoveryTables(MigrateOperation):
-    """An Alembic operation that upgrades recovery's tables to a revision.
-
-    It is rendered as a call to `alembic_upgrade` with the keyword `arguments`, omitting any whose value is None.
-    """
+    """An Alembic operation that upgrades recovery's tables. Autogenerate writes it as a call to `alembic_upgrade`."""
 
     def __init__(self, revision: str, arguments: Mapping[str, str | None]) -> None:
         self.revision = revision

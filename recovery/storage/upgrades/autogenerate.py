@@ -89,9 +89,9 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
 
 
 def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) -> str:
-    """Return the highest revision to which the application's migration scripts upgrade these tables.
+    """Return the highest revision of recovery's tables that the application's Alembic scripts upgrade to.
 
-    Returns an empty string if none of the scripts calls `alembic_upgrade` for them.
+    Returns an empty string if no script upgrades those tables.
     """
     files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
     calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))
@@ -100,25 +100,21 @@ def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) ->
 
 
 def _upgrade_calls(file: Path) -> Iterator[dict[str | None, ast.expr]]:
-    """Yield the arguments of each `alembic_upgrade` call in a Python file, as AST nodes by parameter name.
-
-    A `**kwargs` argument has the key None.
-    """
+    """Parse a Python file, and yield the arguments of each `alembic_upgrade` call as a dict of AST nodes."""
     source = file.read_bytes()
     for node in ast.walk(ast.parse(source)) if b"alembic_upgrade" in source else ():
         if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "alembic_upgrade":
             positional: dict[str | None, ast.expr] = {"revision": node.args[0]} if node.args else {}
+            # A `**kwargs` argument has the key None.
             yield positional | {keyword.arg: keyword.value for keyword in node.keywords}
 
 
 def _may_refer_to(call: dict[str | None, ast.expr], tables: Tables, migration: MigrationContext) -> bool:
-    """Return whether an `alembic_upgrade` call could refer to these tables.
-
-    An argument that is not a literal is assumed to match.
-    """
+    """Return whether an `alembic_upgrade` call in a script could apply to the given schema and table prefix."""
     assert migration.connection is not None
     own = {"schema": tables.schema or "", "table_prefix": tables.prefix}
     defaults = own if None in call else {"schema": None, "table_prefix": ""}
+    # An argument that is not a literal is assumed to match.
     where: dict[str, Any] = {name: _literal(call[name], own[name]) if name in call else defaults[name] for name in own}
     meant = tables_for(backends.backend_of(migration.connection), **where)
     default = migration.dialect.default_schema_name
@@ -142,17 +138,14 @@ def _refuse_same_names(migration: MigrationContext, tables: Tables) -> None:
 
 
 def _is_ours(tables: Tables, name: str | None, schema: str | None) -> bool:
-    """Return whether a table belongs to recovery.
-
-    A table with one of recovery's names belongs to the application if its schema does not contain recovery's version
-    table.
-    """
+    """Return whether a table belongs to recovery rather than to the application."""
     is_former = name in [tables.prefix + former for former in release_905cba8.DROPPED]
     if name not in _names(tables) and not is_former:
         return False
     migration = _running_context()
     if migration is None or migration.connection is None:
         return not is_former and schema in (None, tables.schema)
+    # A table with one of recovery's names belongs to the application if its schema has no version table.
     if not sa.inspect(migration.connection).has_table(tables.version.name, schema):
         return False
     return not is_former or release_905cba8.has_tables(migration.connection, tables.prefix)

@@ -1,8 +1,8 @@
 """Convert the tables of the first release (905cba8), which are keyed by task id, to revision 0001.
 
-This conversion cannot be an Alembic revision, because that release had a different revision named 0001. Like a
-revision, it spells out every column instead of using the current table definitions. Rows are copied inside the
-database, so memory use does not depend on their number.
+This conversion cannot be an Alembic revision, because the first release already used the name 0001 for another schema.
+It spells out every column, so that it does not depend on the current table definitions. Rows are copied inside the
+database, so large tables need no extra memory.
 """
 
 from __future__ import annotations
@@ -102,10 +102,8 @@ AFTER: Final = {
 
 
 def has_tables(connection: sa.Connection, prefix: str) -> bool:
-    """Return whether the database has the tables of the first release (905cba8).
-
-    This inspects the columns, because the stored revision is ambiguous: that release had its own revision 0001.
-    """
+    """Return whether the database has the tables of the first release (905cba8)."""
+    # Inspect the columns, because the stored revision is ambiguous: that release had its own revision 0001.
     inspector = sa.inspect(connection)
     if not all(inspector.has_table(prefix + name) for name in ("recovery_version", "inbox")):
         return False
@@ -115,10 +113,8 @@ def has_tables(connection: sa.Connection, prefix: str) -> bool:
 def convert(
     context: MigrationContext, prefix: str, create_tables: Callable[[], None], report: Callable[[str], object]
 ) -> None:
-    """Convert the first release's tables to revision 0001 in the open transaction, or print the SQL in offline mode.
-
-    `create_tables` is a callback that runs revision 0001.
-    """
+    """Convert the first release's tables to revision 0001 in the open transaction, or print the SQL in offline mode."""
+    # `create_tables` is a callback that runs revision 0001.
     dialect = context.dialect.name
     old = f"{prefix}recovery_old_"
     floor = f"(SELECT coalesce(max(floor), 0) FROM {prefix}fence_floor)"
@@ -137,7 +133,7 @@ def convert(
 
 
 def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
-    """Yield the range of task numbers for each batch as `(after, last)`, and report progress after each batch."""
+    """Yield ranges of task numbers, so that the tasks can be converted in batches, and report progress."""
     total = connection.exec_driver_sql(f"SELECT count(*) FROM {tasks}").scalar_one()
     report(f"Converting {total:,} tasks of release 0.1.0 (schema 0002).")
     after = -1

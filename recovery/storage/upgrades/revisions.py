@@ -1,8 +1,7 @@
-"""Run the revisions in `migrations/`, or generate their SQL.
+"""Run the Alembic revisions in `migrations/`, or generate their SQL.
 
-The application's own Alembic may be running at the same time. This module therefore does not use the global
-`alembic.op` and `alembic.context`, and injects a separate `op` into each revision. Import this module lazily, because
-Alembic is slow to load.
+This module avoids Alembic's global `op` and `context`, because the application's own Alembic may be using them. Import
+it lazily, because Alembic is slow to load.
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ REBUILDS_TASKS: Final = "0007"
 
 
 def options(tables: Tables) -> dict[str, Any]:
-    """Return the Alembic context options for these tables, such as the version table's name and the table prefix."""
+    """Return the Alembic options for migrating the queue's tables, such as the version table's name."""
     return {"version_table": tables.version.name, "transactional_ddl": True, "table_prefix": tables.prefix}
 
 
 def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, target: str, report: Report) -> None:
-    """Upgrade the tables from the revision `stored` to `target`.
+    """Upgrade the tables from their current revision to a target revision.
 
-    The caller must have an open transaction, and hold the migration lock (see `exclusively`).
+    The caller must have an open transaction, and hold the migration lock.
     """
     scripts = _scripts()
     start = start_of(connection, tables, stored)
@@ -50,10 +49,7 @@ def upgrade(connection: sa.Connection, tables: Tables, stored: str | None, targe
 
 
 def statements(dialect: str, tables: Tables, start: str | None, target: str, is_transaction: bool) -> str:
-    """Return the SQL that upgrades the tables from `start` to `target`.
-
-    The SQL includes BEGIN and COMMIT only if `is_transaction` is set.
-    """
+    """Return the SQL that upgrades the tables from one revision to another, optionally wrapped in BEGIN and COMMIT."""
     scripts = _scripts()
     text = io.StringIO()
     migration = _context(scripts, tables, start, target, dialect=dialect, text=text, transactional_ddl=is_transaction)
@@ -67,11 +63,9 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
-    """Return the revision that an upgrade starts from.
-
-    This is normally `stored`. The first release's tables are detected by their columns instead, because they may be
-    labelled 0001, which is also the name of a current revision.
-    """
+    """Return the revision that an upgrade starts from, which is normally the one stored in the database."""
+    # The first release's tables are detected by their columns instead, because they may be labelled 0001, which is also
+    # the name of a current revision.
     is_905cba8 = connection is not None and release_905cba8.has_tables(connection, tables.prefix)
     return release_905cba8.REVISION if is_905cba8 else stored
 
@@ -84,7 +78,7 @@ def run(
     target: str,
     report: Report,
 ) -> None:
-    """Run the migration steps that are configured in `migration`, which lead from `start` to at most `target`."""
+    """Prepare the database for an upgrade, and then apply the pending revisions of an Alembic migration context."""
     connection = None if migration.as_sql else migration.connection
     if migration.dialect.name == "postgresql":
         if start is None:
@@ -109,14 +103,12 @@ def _create_schema(migration: MigrationContext, connection: sa.Connection | None
 
 
 def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target: str) -> list[str]:
-    """Return the names of the tables that the pending revisions modify.
-
-    The revisions' SQL is searched for each table name, including within index names, so that revisions do not have to
-    declare their tables.
-    """
+    """Return the names of the tables that the pending revisions modify."""
     names = [table.name for table in (*tables.metadata.tables.values(), tables.version)]
     if start == release_905cba8.REVISION:
         return names
+    # Search the revisions' SQL for each table name, including within index names, so that revisions do not have to
+    # declare their tables.
     pending = _pending(scripts, start, target)
     text = io.StringIO()
     _inject_op(pending, _context(scripts, tables, start, target, dialect="postgresql", text=text))
@@ -128,9 +120,9 @@ def _changed_tables(scripts: ScriptDirectory, tables: Tables, start: str, target
 def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
     """Raise Misconfigured if SQLite enforces a foreign key that references the tasks or inbox table.
 
-    The upgrade drops and recreates a table, which would delete the referencing rows. Enforcement cannot be turned off
-    inside a transaction.
+    An upgrade that recreates those tables would delete the application's referencing rows.
     """
+    # Enforcement cannot be turned off inside a transaction.
     referring = sa.text(
         "SELECT name FROM pragma_foreign_keys, sqlite_master, pragma_foreign_key_list(name) AS reference"
         " WHERE foreign_keys AND type = 'table' AND lower(reference.\"table\") IN (:tasks, :inbox)"
@@ -144,10 +136,8 @@ def _refuse_foreign_keys(connection: sa.Connection, tables: Tables) -> None:
 
 @contextmanager
 def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
-    """Restore the SQLite pragmas that an upgrade changes when the block ends.
-
-    The connection may belong to the application, which has its own settings.
-    """
+    """Save the SQLite pragmas that an upgrade changes, and restore them when the block ends."""
+    # The connection may belong to the application, which has its own settings.
     if connection is None or connection.dialect.name != "sqlite":
         yield
         return
@@ -161,10 +151,8 @@ def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
 
 
 def _scripts_start(start: str | None) -> str | None:
-    """Return the revision after which the migration scripts start.
-
-    This is `start`, except that the first release's tables are converted to revision 0001 before any script runs.
-    """
+    """Return the revision that the tables are at when the first Alembic script runs."""
+    # The first release's tables are converted to revision 0001 before any script runs.
     return "0001" if start == release_905cba8.REVISION else start
 
 
@@ -185,7 +173,7 @@ def _context(
     text: io.StringIO | None = None,
     **more: Any,
 ) -> MigrationContext:
-    """Return an Alembic context that runs the upgrade on `connection`, or otherwise writes its SQL to `text`."""
+    """Return an Alembic context for an upgrade. Without a connection, the context writes SQL instead of running it."""
     if not {_scripts_start(start), target} <= {None, *(script.revision for script in scripts.walk_revisions())}:
         raise SchemaMismatch(f"This release knows only the revisions 0001 to {VERSION}.")
     steps = [MigrationStep.upgrade_from_script(scripts.revision_map, s) for s in _pending(scripts, start, target)]
@@ -199,11 +187,9 @@ def _context(
 
 @contextmanager
 def _alembic_silenced() -> Iterator[None]:
-    """Suppress Alembic's informational log messages from the current thread while the block runs.
-
-    In the application's log, recovery's revisions would look like the application's own, and the message "Generating
-    static SQL" would be alarming.
-    """
+    """Suppress Alembic's informational log messages from the current thread while the block runs."""
+    # In the application's log, recovery's revisions would look like the application's own, and the message "Generating
+    # static SQL" would be alarming.
     thread = threading.get_ident()
 
     def is_shown(record: logging.LogRecord) -> bool:

@@ -93,22 +93,16 @@ def _options_in_url(engine: sa.Engine) -> dict[str, str]:
 
 
 def needs_code(engine: sa.Engine) -> bool:
-    """Return whether the engine's connection settings cannot be expressed as a URL.
-
-    That is the case if it has a `do_connect` listener or a password function, or has server settings that a pooler may
-    reject.
-    """
+    """Return whether an engine's URL is not enough to connect, for example because a function supplies the password."""
     arguments = sqlalchemy_internals.connect_arguments(engine) or {}
+    # These server settings cannot go into a URL either, because a pooler may reject them.
     if "options" in _server_options(arguments.get("server_settings") or {}):
         return True
     return bool(sqlalchemy_internals.connect_listeners(engine.dialect)) or callable(arguments.get("password"))
 
 
 def check_tls(url: sa.URL, engine: sa.Engine) -> None:
-    """Raise Misconfigured if `engine` requires TLS, but `url` points to the same server and has no `sslmode`.
-
-    If application code creates the engine's connections, its TLS requirements are unknown, so this only logs a warning.
-    """
+    """Raise Misconfigured if the application's engine requires TLS, but the queue's URL for that server does not."""
     if "sslmode" in url.query or "PGSSLMODE" in os.environ:
         return
     arguments = sqlalchemy_internals.connect_arguments(engine)
@@ -118,23 +112,24 @@ def check_tls(url: sa.URL, engine: sa.Engine) -> None:
     is_same_server = host == url.query.get("host", url.host) and str(port or 5432) == str(url.port or 5432)
     if is_same_server and options.get("sslmode") in ("require", "verify-ca", "verify-full"):
         raise Misconfigured(f"Your engine requires TLS, but the queue's URL has no sslmode. {REMEDY}")
+    # If application code creates the engine's connections, its TLS requirements are unknown, so only warn.
     has_own_code = arguments is None or sqlalchemy_internals.connect_listeners(engine.dialect)
     if has_own_code and (is_same_server or host is None):
         warn_once(UNKNOWN_TLS)
 
 
 def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, has_own_url: bool) -> None:
-    """Make each new connection of the engine `own` use the current connection arguments of the application's `engine`.
+    """Make the queue's engine connect with the same arguments, such as credentials, as the application's engine.
 
-    The application's listeners and password function run in `context`, or in the connecting thread's context if
-    `context` is None. If `has_own_url` is set, the options in the URL of `own` take precedence. No strong reference to
-    `engine` is kept.
+    The application's `do_connect` listeners and password function run again for each new connection. If the queue has
+    its own URL, the options in that URL take precedence.
     """
     arguments = sqlalchemy_internals.connect_arguments(engine)
     kept = {"options", *own.url.query} if has_own_url else set()
     has_own_tls = "sslmode" in kept or "PGSSLROOTCERT" in os.environ
     engine_url = engine.url
     in_url = _options_in_url(engine)
+    # Keep no strong reference to the application's engine.
     dialect_of = weakref.ref(engine.dialect)
 
     @sa.event.listens_for(own, "do_connect")
@@ -145,6 +140,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
             warn_once(OWN_CODE)
             return None
         try:
+            # Without a `context`, the application's code runs in the connecting thread's context.
             variables = copy_context() if context is None else context.copy()
             current = variables.run(_current_arguments, dialect, record, _marked_copy(arguments))
         except Exception as error:  # A worker must survive an outage of the service that issues passwords.
@@ -171,16 +167,15 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
 
 
 class _Unchanged(str):
-    """A string subclass that marks a connection argument as not assigned by a `do_connect` listener.
+    """A marker type for connection arguments, used to detect whether a `do_connect` listener overwrites them."""
 
-    Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
-    """
+    # Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
 
     __slots__ = ()
 
 
 def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Copy connection arguments for listeners to modify, marking `options` and the server settings as `_Unchanged`."""
+    """Return a copy of the connection arguments, marked so that changes by `do_connect` listeners can be detected."""
     copied = dict(arguments)
     if isinstance(options := copied.get("options"), str):
         copied["options"] = _Unchanged(options)
@@ -198,10 +193,9 @@ def _has_unchanged_options(arguments: Mapping[str, Any]) -> bool:
 def _remove_location_options(
     options: dict[str, str], url: sa.URL, in_url: Mapping[str, str], *, keeps_options: bool
 ) -> list[str]:
-    """Remove the options that a `do_connect` listener set to select a server, database or schema.
+    """Remove any server, database or schema that a `do_connect` listener selected, and return what was removed.
 
-    A listener may select the current request's tenant, but the queue's connections serve all requests. Returns
-    descriptions of the removed options, for use in a warning.
+    A listener may select the tenant of the current web request, but the queue's connections serve all tenants.
     """
     names = [name for name in _location_arguments(url) if options.get(name) not in (None, in_url.get(name))]
     if keeps_options and "options" in names:
@@ -214,11 +208,9 @@ def _remove_location_options(
 
 
 def _location_arguments(url: sa.URL) -> list[str]:
-    """Return the names of the connection arguments that determine where the tables are.
-
-    The host and database arguments are included only if the URL specifies them. Otherwise, a listener may set them.
-    """
+    """Return the names of the connection arguments that select the server, database or schema."""
     names = ["options"]
+    # If the URL leaves out the host or the database, a listener is allowed to set it.
     if url.host or "host" in url.query:
         names += ["host", "hostaddr", "port", "service"]
     if url.database:
@@ -227,13 +219,11 @@ def _location_arguments(url: sa.URL) -> list[str]:
 
 
 def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, arguments: dict[str, Any]) -> Any:
-    """Connect, and retry without the `options` startup parameter if a pooler rejects it.
-
-    PgBouncer before 1.20 rejects `options`, even if it is configured to ignore the same settings when asyncpg sends
-    them.
-    """
+    """Connect, and retry without the `options` startup parameter if a connection pooler rejects it."""
     import psycopg
 
+    # PgBouncer before 1.20 rejects `options`, even if it is configured to ignore the same settings when asyncpg sends
+    # them.
     try:
         return dialect.connect(*positional, **arguments)
     except psycopg.OperationalError as error:
@@ -244,7 +234,7 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
 
 
 class _Intercepted(BaseException):
-    """Raised to capture a listener's call to `dialect.connect`. `args` holds the positional and keyword arguments."""
+    """Raised to stop an application's `do_connect` listener from connecting. It carries the connection arguments."""
 
 
 def _intercept(*positional: object, **arguments: object) -> NoReturn:
@@ -252,10 +242,8 @@ def _intercept(*positional: object, **arguments: object) -> NoReturn:
 
 
 def _current_arguments(dialect: sa.Dialect, record: object, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Run the application's `do_connect` listeners and password function, and return the resulting arguments.
-
-    The connection arguments are in the format of the application's driver, because its listeners expect that.
-    """
+    """Run the application's `do_connect` listeners and password function, and return the connection arguments."""
+    # The arguments are in the format of the application's driver, because its listeners expect that.
     positional: list[str] = [] if arguments.keys() - {"context"} or dialect.driver == "asyncpg" else [""]
     stand_in = copy(dialect)
     vars(stand_in)["connect"] = _intercept
@@ -334,10 +322,8 @@ def _tls_options(value: Any) -> dict[str, str]:
 
 
 def _server_options(settings: Mapping[str, str]) -> dict[str, str]:
-    """Translate asyncpg's `server_settings` to libpq options.
-
-    Only the settings that the queue needs are kept, because a pooler may reject the `options` parameter.
-    """
+    """Translate asyncpg's `server_settings` to libpq options."""
+    # Keep only the settings that the queue needs, because a pooler may reject the `options` parameter.
     escaped = {
         name: re.sub(r"[\\\s]", r"\\\g<0>", settings[name]) for name in ("role", "search_path") if name in settings
     }

@@ -1,9 +1,9 @@
-"""The locking and setup statements that surround a schema upgrade on PostgreSQL.
+"""The SQL statements that take locks and apply settings around a schema upgrade on PostgreSQL.
 
-The upgrade does not depend on their results, so `--sql` can print the same statements that a live upgrade runs.
+The upgrade never reads the results of these statements, so `recovery migrate --sql` can print them without a database.
 
-All settings are local to the transaction, which makes them safe behind PgBouncer. They are also restored after the
-upgrade, because the transaction may belong to the application.
+All settings are local to the transaction, which makes them safe behind PgBouncer. They are restored after the upgrade,
+because the transaction may belong to the application.
 """
 
 from __future__ import annotations
@@ -112,10 +112,9 @@ ORDER BY 1""")
 def exclusively(
     execute: Callable[[str], object], dialect: str, schema: str | None, version_table: str = "recovery_version"
 ) -> Iterator[None]:
-    """Acquire the migration lock until the transaction ends, and apply the migration settings while the block runs.
+    """Take the migration lock, and apply the migration's PostgreSQL settings while the block runs.
 
-    Inside the block, unqualified table names refer to `schema`. If `schema` is None, they refer to the schema of the
-    version table, provided that table is on the search path.
+    The lock is held until the transaction ends. Inside the block, unqualified table names refer to the queue's schema.
     """
     if dialect != "postgresql":  # On SQLite, the write lock already excludes other upgrades.
         yield
@@ -128,6 +127,7 @@ def exclusively(
     if schema:
         execute(f'SET LOCAL search_path = "{schema}"')
     else:
+        # Use the schema of the version table, provided that table is on the search path.
         execute(BESIDE_TABLE.format(table=version_table))
     yield  # After an error, the rollback undoes the settings.
     execute(_copy_settings("recovery.", ""))
@@ -147,7 +147,7 @@ def lock_tables(names: Sequence[str]) -> str:
 def sql_to_move_misplaced_tables(connection: sa.Connection, tables: Tables) -> str | None:
     """Return the SQL that moves misplaced tables into the queue's schema, or None if no table is misplaced.
 
-    An earlier release could create some of the tables in a different schema.
+    An earlier release sometimes created tables in the wrong schema.
     """
     if connection.dialect.name != "postgresql":
         return None
@@ -157,9 +157,10 @@ def sql_to_move_misplaced_tables(connection: sa.Connection, tables: Tables) -> s
 
 
 def lacks_schema(connection: sa.Connection, schema: str | None) -> bool:
-    """Return whether `schema` has to be created. Call this inside an `exclusively` block.
+    """Return whether the queue's PostgreSQL schema has to be created.
 
-    Raises Misconfigured if there is no usable schema and none can be created.
+    Call this inside a `with exclusively(...)` block, which sets the search path. Raises Misconfigured if the schema can
+    be neither used nor created.
     """
     current, exists, may_create = connection.execute(
         sa.text(

@@ -39,7 +39,7 @@ def watch(driver: Any) -> None:
 
 
 def watch_next(driver: Any) -> None:
-    """Restart a monitored connection's timeout. Call this before each command; it ignores unmonitored connections."""
+    """Restart the response timeout of a monitored connection. Call this before sending each command."""
     if id(driver) in _monitored:
         _monitored[id(driver)] = driver, time.monotonic()
 
@@ -50,10 +50,8 @@ def forget(driver: Any) -> None:
 
 
 def _run_watchdog() -> None:
-    """Run the watchdog thread, which shuts down connections that have waited too long for a response.
-
-    The thread exits when no connection is monitored. It is harmless if a race starts two of these threads.
-    """
+    """Run the watchdog thread, which shuts down connections that have waited too long for a response."""
+    # The thread exits when no connection is monitored. It is harmless if a race starts two of these threads.
     global _thread
     while True:
         time.sleep(CHECK_SECONDS)

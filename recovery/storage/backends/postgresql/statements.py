@@ -1,8 +1,8 @@
-"""Execute compiled statements directly on psycopg.
+"""Execute compiled statements directly on psycopg, bypassing SQLAlchemy.
 
-A statement first runs on a cursor, so that psycopg prepares it (unless there is a pooler) and manages its lifetime.
-Later executions call psycopg's libpq wrapper directly. This halves the cost of a transaction's first statement, which
-is sent together with BEGIN.
+The first execution of a statement uses a normal cursor, so that psycopg prepares the statement. Later executions skip
+the cursor and call libpq directly, which can halve their cost. Behind a pooler, statements are not prepared and always
+use a cursor.
 """
 
 from __future__ import annotations
@@ -60,10 +60,7 @@ def _run(pooled: sa.PoolProxiedConnection, statement: Compiled, value_sets: Sequ
 
 
 def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
-    """Execute a prepared statement through libpq, preceded by BEGIN if `with_begin` is set, and return its result.
-
-    If anything fails, the first error is raised.
-    """
+    """Execute a prepared statement through libpq, optionally preceded by BEGIN, and return its result."""
     psycopg = _psycopg()
     pgconn = driver.pgconn
     results: list[Any] = []
@@ -87,7 +84,7 @@ def _run_prepared(driver: Any, query: tuple[Any, ...], with_begin: bool) -> Any:
 
 
 def _begin_and_run(pgconn: Any, query: tuple[Any, ...], results: list[Any]) -> Generator[Any, Any, None]:
-    """Send BEGIN and a prepared statement in one round trip, and append their results to `results`."""
+    """Send BEGIN and a prepared statement in one round trip, and append both results to the given list."""
     generators = _psycopg().generators
     pgconn.enter_pipeline_mode()
     pgconn.send_query_params(b"BEGIN", None)

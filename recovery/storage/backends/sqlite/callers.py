@@ -1,9 +1,10 @@
-"""Control when the caller's own SQLite transactions begin, and ensure that only the caller's COMMIT commits them.
+"""Control when the application's own SQLite transactions begin, and keep them from being committed early.
 
-A SQLite transaction that has read data can no longer write once another connection has written. Like Python's driver, a
-prepared engine therefore delays BEGIN until the first statement that writes. Unlike the driver, it also sends BEGIN
-before DDL and SAVEPOINT statements. Before the first write, it acquires the library's write lock, which keeps other
-writers out even if SQLite loses its own lock.
+In SQLite, a transaction that has read data cannot write after another connection has written. Engines set up by
+`prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT.
+
+Before the first write, they also acquire the library's write lock. It keeps other writers out even if SQLite loses its
+own lock.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ _newer_savepoints: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 
 
 def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Acquire the write lock and begin a transaction, if necessary, before a statement that writes.
+    """Before a statement that writes, acquire the write lock and send BEGIN, unless that was already done.
 
-    This is the `before_cursor_execute` event listener of a prepared engine.
+    This is a listener for SQLAlchemy's `before_cursor_execute` event.
     """
     driver: Any = connection.connection.dbapi_connection
     is_locked = write_lock.locked_log(driver) is not None
@@ -63,11 +64,9 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
 
 
 def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Acquire the locks after a write, on a connection that was opened before the database switched to WAL mode.
-
-    Such a connection detects the switch only when it accesses the file. It cannot check before the write, because a
-    transaction that has read cannot wait for other writers.
-    """
+    """Acquire the library's locks after a write, if the database switched to WAL mode after the connection opened."""
+    # A connection detects the switch only when it accesses the file. It cannot check before the write, because a
+    # transaction that has read cannot wait for other writers.
     driver: Any = connection.connection.dbapi_connection
     write = WRITES.match(statement)
     if write and not write["savepoint"] and FILES not in connection.info and in_transaction(driver):
@@ -77,10 +76,9 @@ def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *
 
 
 def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) -> None:
-    """Acquire the library's write lock for a statement in the caller's transaction.
+    """Acquire the library's write lock inside the application's transaction.
 
-    The statement may be the application's own, so this behaves like SQLite: it waits for the connection's busy timeout,
-    and then raises "database is locked".
+    Like SQLite itself, this waits for the connection's busy timeout, and then raises "database is locked".
     """
     (timeout_ms,) = execute(driver, "PRAGMA busy_timeout")
 
@@ -100,19 +98,18 @@ def _lock_for_writing(connection: sa.Connection, driver: Any, statement: str) ->
 
 
 def keep_open(connection: sa.Connection) -> None:
-    """Prevent the release of a currently open savepoint from committing the transaction.
+    """Keep the application's transaction open when its current savepoint is released.
 
-    This is needed only on an engine that is not prepared. Python's driver sends no BEGIN before a SAVEPOINT, so the
-    savepoint may have started the transaction, in which case its RELEASE acts as a COMMIT. SQLite does not report
-    whether that is so.
-
-    RELEASE ends only the newest savepoint with a given name. The workaround is to create a second savepoint with the
-    same name just before the RELEASE, so that the original stays open until the caller commits or rolls back.
+    Python's SQLite driver sends no BEGIN before a SAVEPOINT, so releasing the savepoint can commit the transaction.
+    Engines set up by `prepare_engine` do not have this problem.
     """
     driver: Any = connection.connection.dbapi_connection
     always_begins = getattr(driver, "autocommit", None) is False or sqlalchemy_internals.has_begin_listener(connection)
     if driver.isolation_level is None and not always_begins:
         raise Misconfigured(NO_TRANSACTION)
+    # SQLite does not report whether a savepoint started the transaction. But RELEASE ends only the newest savepoint
+    # with a given name. The listeners therefore create a second savepoint with the same name just before the RELEASE,
+    # so that the original stays open until the caller commits or rolls back.
     _newer_savepoints.setdefault(connection.get_transaction(), 0)
     if connection not in _listened_to:
         _listened_to.add(connection)
@@ -127,7 +124,7 @@ def _on_savepoint(connection: sa.Connection, *_: Any) -> None:
 
 
 def _ends_older_savepoint(connection: sa.Connection, *_: Any) -> bool:
-    """Record that a savepoint is ending, and return whether it was already open when `keep_open` was called."""
+    """Record that a savepoint is ending, and return whether it was created before `keep_open()` was called."""
     transaction = connection.get_transaction()
     if transaction not in _newer_savepoints:
         return False

@@ -1,8 +1,7 @@
-"""Throttle checkpoints while the write-ahead log is large, and shrink the log afterwards.
+"""Throttle SQLite's checkpoints while the write-ahead log is large, and shrink the log afterwards.
 
-Once the log has 1,000 pages, SQLite attempts a checkpoint after every commit. These attempts cannot succeed while a
-long read is open, and each may first sort the whole log. Without throttling, every commit would be slower than the one
-before.
+Once the log has 1,000 pages, SQLite attempts a checkpoint after every commit. During a long read, these attempts fail,
+and they get slower as the log grows.
 """
 
 from __future__ import annotations
@@ -32,7 +31,8 @@ def can_lose_commits(version: tuple[int, ...]) -> bool:
 
 
 def limit_log(driver: Any) -> None:
-    """Make SQLite truncate a large write-ahead log when it reuses it, unless the application has set a size limit."""
+    """Set a size limit for SQLite's write-ahead log, unless the application has already set one."""
+    # SQLite truncates the log to this size when it reuses it.
     if execute(driver, "PRAGMA journal_size_limit")[0] < 0:
         execute(driver, f"PRAGMA journal_size_limit = {LARGE_BYTES}")
 
@@ -46,13 +46,10 @@ class Checkpoints:
     _changes: int = 0
 
     def pace(self, driver: Any, log: str) -> None:
-        """Turn automatic checkpoints on or off for a write transaction that is about to begin.
-
-        While the log is large, a checkpoint is allowed only once every `PAUSE_SECONDS`. A transaction that changed no
-        rows does not count, because SQLite does not checkpoint after it.
-        """
+        """Turn automatic checkpoints on or off for the next write, so that they are rare while the log is large."""
         now = time.monotonic()
         is_large = False
+        # A transaction that changed no rows does not count, because SQLite does not checkpoint after it.
         if driver.total_changes != self._changes and not self._is_paused:
             self._try_at = now + PAUSE_SECONDS
         with suppress(OSError):

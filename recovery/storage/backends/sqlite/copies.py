@@ -48,9 +48,9 @@ def write_copy(engine: sa.Engine, file: Path) -> None:
 
 
 def _try_to_copy(driver: Any, file: Path) -> bool:
-    """Copy the database to `file`, and return whether the copy is valid.
+    """Copy the database to a file, and return whether the copy is valid.
 
-    It is not valid if SQLite lost its file locks during the copy, because it may then mix old and new pages.
+    The copy is invalid if SQLite lost its file locks while copying.
     """
     os.truncate(file, 0)
     locks.restore_locks()
@@ -68,7 +68,7 @@ def _try_to_copy(driver: Any, file: Path) -> bool:
 
 
 def copy_file(url: sa.URL, source: Path, file: Path) -> None:
-    """Copy the database `source`, which must not be in use, to a new file."""
+    """Copy a database that is not in use to a new file."""
     module = module_of(url)
     _create(file)
     with closing(module.connect(_uri(source, "ro"), uri=True)) as connection:
@@ -79,9 +79,9 @@ def copy_file(url: sa.URL, source: Path, file: Path) -> None:
 
 
 def replace(url: sa.URL, source: Path, target: Path) -> None:
-    """Atomically replace the contents of the database `target` with those of `source`.
+    """Atomically replace the contents of one database with those of another.
 
-    Raises Busy if any other connection has `target` open.
+    Raises Busy if another connection has the target database open.
     """
     module = module_of(url)
     create_file(target)

@@ -1,9 +1,8 @@
 """Delay a fork until no other thread is using SQLite.
 
-A forked child gets a copy of SQLite's memory. If another thread was in a transaction, that transaction stays open
-forever in the copy, and the child waits for a lock that is never released. A fork therefore waits for other threads'
-transactions to end, and blocks new ones in the meantime. The `locks` module uses the same mechanism to restore lost
-locks.
+A forked child gets a copy of SQLite's memory, including the locks of other threads' open transactions. Nothing would
+ever release those locks in the child. A fork therefore waits for open transactions to end, and blocks new ones in the
+meantime.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _exclusive_lock = threading.Lock()
 
 
 def enter(connection: object) -> None:
-    """Mark a connection as in use by this thread. Blocks while another thread is forking or is inside `alone`."""
+    """Mark a connection as in use by this thread. Blocks while another thread forks or has exclusive use of SQLite."""
     thread = threading.get_ident()
     while True:
         _users[connection] = thread
@@ -59,8 +58,8 @@ def no_fork() -> Iterator[None]:
 def alone(patience_seconds: float) -> Iterator[None]:
     """Run the block while no other thread is using SQLite.
 
-    Threads that are already using it get up to `patience_seconds` to finish, after which the block runs anyway. If the
-    current thread is itself using SQLite, the block runs immediately, without excluding other threads.
+    If other threads do not finish within the timeout, the block runs anyway. It also runs without waiting if this
+    thread is already using SQLite.
     """
     if threading.get_ident() in _users.copy().values():  # Another thread may be waiting for this one.
         yield
@@ -74,12 +73,10 @@ def alone(patience_seconds: float) -> Iterator[None]:
 
 
 class Children:
-    """Tracks whether any child process that was forked after this object was created is still running.
+    """Tracks the child processes that are forked from now on, to detect whether any of them is still running."""
 
-    Each child inherits a pipe, and holds it open until it exits or calls exec. This also works for forks made by C
-    code.
-    """
-
+    # Each child inherits a pipe, and holds it open until it exits or calls exec. This also works for forks made by C
+    # code.
     def __init__(self) -> None:
         self._read_end, self._write_end = os.pipe()
         os.set_blocking(self._read_end, False)

@@ -1,11 +1,10 @@
-"""Pause between write transactions if the database file also contains an application's tables.
+"""Pause between write transactions, so that an application that shares the SQLite file can write too.
 
-The application's engine does not use the library's fair write lock. It relies on SQLite's busy handler, which tries
-about 60 times in five seconds and then fails. A busy worker holds the write lock almost all the time, and would starve
-the application.
+A busy worker holds the write lock almost all the time. The application tries to get the lock about 60 times in five
+seconds, and then fails.
 
-Each transaction is therefore followed by a gap of a third of its duration, so that a quarter of the application's
-attempts succeed. Idle time counts toward the gap, so an occasional writer never has to pause.
+Each transaction is therefore followed by a *gap*: a pause of a third of its duration. A quarter of the application's
+attempts then succeed. Idle time counts toward the gap, so an occasional writer never has to pause.
 """
 
 from __future__ import annotations
@@ -38,11 +37,9 @@ class Gaps:
     _gap_seconds: float = 0.0
 
     def leave(self, *, has_waited: bool) -> None:
-        """Sleep for the remainder of the gap, if the file contains application tables. Call this before BEGIN.
-
-        `has_waited` means that another of the library's writers held the lock until now, so none of the gap has elapsed
-        yet.
-        """
+        """Sleep briefly before the next write transaction, so that the application can write to the shared file too."""
+        # If this writer had to wait, another of the library's writers held the lock until now, so none of the gap has
+        # elapsed yet.
         passed_seconds = 0.0 if has_waited else time.monotonic() - self._ended_at
         gap_seconds = self._gap_seconds - passed_seconds
         self._gap_seconds = 0.0
@@ -50,14 +47,14 @@ class Gaps:
             time.sleep(gap_seconds)
 
     def note_begin(self, driver: Any) -> None:
-        """Record the start of a transaction, and periodically check for application tables. Call this after BEGIN."""
+        """Record the start time of a write transaction. Call this after BEGIN."""
         self._began_at = time.monotonic()
         if self._began_at >= self._check_at:
             self._is_shared = has_other_tables(driver)
             self._check_at = self._began_at + CHECK_SECONDS
 
     def note_end(self) -> None:
-        """Compute the next gap from the duration of the transaction. Call this after COMMIT or ROLLBACK."""
+        """Compute how long to pause before the next write transaction. Call this after COMMIT or ROLLBACK."""
         if self._began_at is not None:
             self._ended_at = time.monotonic()
             self._gap_seconds = min((self._ended_at - self._began_at) * GAP_SHARE, GAP_SECONDS_MAX)
@@ -66,8 +63,8 @@ class Gaps:
 
 @cache
 def gaps_of(log: str) -> Gaps:
-    """Return the shared `Gaps` object for a database, which is identified by the path of its write-ahead log."""
-    del log
+    """Return the object that tracks the pauses between writes to one database file."""
+    del log  # The path of the write-ahead log is only the cache key.
     return Gaps()
 
 

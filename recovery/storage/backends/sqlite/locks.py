@@ -1,18 +1,17 @@
 """Protect SQLite databases against the loss of their POSIX file locks.
 
-SQLite marks its files as in use with POSIX locks, which belong to the process. Closing any descriptor of a file,
-anywhere in the process, drops all locks on that file, and a forked child does not inherit them. Another process that
-closes the database then assumes that it was the last user, and deletes the write-ahead log while it is still in use.
+SQLite marks its files as in use with POSIX locks. A process loses these locks as soon as any of its code closes the
+same file, and a forked child does not inherit them. Another process may then delete the write-ahead log while it is
+still in use.
 
-This module therefore locks the same bytes again with open file description (OFD) locks, which belong to the open file
-instead of the process, and are shared with forked children. It sets them on SQLite's own file descriptors. It never
-opens a database file itself, because closing the file would drop SQLite's locks. OFD locks exist only on Linux; on
-other systems, this module locks nothing.
+This module therefore adds open file description (OFD) locks on the same bytes. They are not lost in this way, and
+forked children share them. They are set on SQLite's own file descriptors, because opening and closing the file would
+drop SQLite's locks. OFD locks exist only on Linux; on other systems, this module locks nothing.
 
-A read transaction also holds a POSIX lock, which stops other processes from overwriting the pages that it needs. This
-module cannot duplicate that lock, because SQLite does not reveal which byte it locked. Instead, it sets a *probe*: a
-POSIX lock on an unused byte of the `-shm` file. If the probe is gone, SQLite has lost its locks too, and the read is
-retried. The probe is never restored while a read is open, so each read needs only one check, when it ends.
+A read transaction holds one more POSIX lock, which protects the pages that it reads. This module cannot duplicate that
+lock, because SQLite does not reveal which byte it locked. It detects the loss instead, with a *probe*: a POSIX lock on
+an unused byte of the `-shm` file. If the probe is gone when a read ends, SQLite has lost its locks too, and the read is
+retried. One check is enough, because the probe is never restored during a read.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ Identity = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class LockedFiles:
-    """Identifies the database, `-shm` and `-wal` files that a connection opened, to detect if they are replaced."""
+    """The identities of a connection's database, `-shm` and `-wal` files, kept to detect if a file is replaced."""
 
     path: str
     database: Identity
@@ -95,17 +94,17 @@ call_after_fork(_reads.clear)
 
 
 def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
-    """Lock the database's files if it is in WAL mode, and store the `LockedFiles` in the connection's `info`."""
+    """Lock the database's files if it is in WAL mode, and record on the connection which files were locked."""
     execute(driver, "PRAGMA schema_version")  # A connection detects a new journal mode only when it reads.
     if execute(driver, "PRAGMA journal_mode")[0] == "wal":
         info[FILES] = lock_files(path_of(driver))
 
 
 def lock_files(path: str) -> LockedFiles:
-    """Mark the database files of a new connection as in use by locking them.
+    """Lock a new connection's database files, to show other processes that they are in use.
 
-    The connection must already have read from the database, and `path` must be the path that SQLite uses. Call
-    `unlock_files` before closing the connection. Raises Busy, or Unavailable if the files no longer exist.
+    Call this after the connection's first read, with the path that SQLite uses. Call `unlock_files` before closing the
+    connection. Raises Busy on a timeout, and Unavailable if the files no longer exist.
     """
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
@@ -128,12 +127,9 @@ def lock_files(path: str) -> LockedFiles:
 
 
 def unlock_files(files: LockedFiles) -> bool:
-    """Release a connection's share of the file locks before it is closed.
+    """Unlock the database files if this process is closing its last connection to them.
 
-    Only the last connection of this process actually unlocks the files. It restores SQLite's POSIX locks first, because
-    SQLite assumes that it still holds them.
-
-    Returns False if the files had to stay locked for a forked child that is still running and may have no other locks.
+    Returns False if the files had to stay locked because a forked child may still be using them.
     """
     with no_fork(), _guard:
         _connections[files.database] -= 1
@@ -144,16 +140,15 @@ def unlock_files(files: LockedFiles) -> bool:
         if _children.pop(files.database).close():
             return False
         with suppress(OSError):  # On failure the log is kept, and the next connection to the file reads it.
+            # Restore SQLite's POSIX locks first, because SQLite assumes that it still holds them.
             _lock(files, fcntl.F_RDLCK, fcntl.F_SETLK)
             _lock(files, fcntl.F_UNLCK)
         return True
 
 
 def has_lost_locks() -> bool:
-    """Return whether SQLite has lost its POSIX locks on any `-shm` file.
-
-    That happens when other code in this process closes the file. The result stays True until `restore_locks` succeeds.
-    """
+    """Return whether SQLite has lost its file locks, which happens if other code in this process closes its files."""
+    # The result stays True until `restore_locks` succeeds.
     try:
         return any(
             FLOCK.unpack(fcntl.fcntl(descriptor, GET_LOCK, _probe(fcntl.F_WRLCK)))[0] == fcntl.F_UNLCK
@@ -164,21 +159,19 @@ def has_lost_locks() -> bool:
 
 
 def had_lost_locks() -> bool:
-    """Return whether SQLite lost its file locks at any time since this thread last called `restore_locks`.
+    """Return whether SQLite lost its file locks since this thread last called `restore_locks`.
 
-    Unlike `has_lost_locks`, this is also True if another thread has restored the locks in the meantime.
+    The result is True even if another thread has restored the locks in the meantime.
     """
     return has_lost_locks() or getattr(_thread, "restore_count", _restore_count) != _restore_count
 
 
 def restore_locks() -> None:
-    """Restore the probe locks if SQLite has lost its file locks. Call this before each read transaction.
-
-    After a loss, this first waits for other threads' transactions to end, because SQLite reacquires its own locks only
-    when no transaction is open.
-    """
+    """Recover from a loss of SQLite's file locks, if there was one. Call this before each read transaction."""
     global _restore_count
     if has_lost_locks():
+        # Wait for other threads' transactions to end, because SQLite reacquires its own locks only when no transaction
+        # is open. Then set the probe locks again.
         with alone(READERS_SECONDS):
             if has_lost_locks() and not _reads:
                 _restore_count += 1
@@ -188,10 +181,8 @@ def restore_locks() -> None:
 
 
 def begin_read(reader: object) -> None:
-    """Register a read as in progress. Call `restore_locks` first.
-
-    The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
-    """
+    """Record that a read transaction has started. Call `restore_locks` before this function."""
+    # The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
     _reads.add(reader)
 
 
@@ -211,11 +202,11 @@ def is_replaced(files: LockedFiles) -> bool:
 def remove_old_log(files: LockedFiles) -> None:
     """Delete the `-wal` and `-shm` files of a replaced database, so that SQLite does not apply them to the new file.
 
-    Run a checkpoint first, so that the old database is complete if it was only moved. A file lock serializes the
-    processes that call this function, and a log that belongs to the new database is never deleted.
+    Run a checkpoint first, so that no commits are lost if the old database was only moved.
     """
     with no_fork(), _guard, suppress(OSError):
         for descriptor in _open_files(files.wal)[files.wal][:1]:
+            # Only one process at a time may do this, so that the new database's log is never deleted.
             fcntl.fcntl(descriptor, WAIT_FOR_LOCK, FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 1, 0))
             if _identity(files.log) == files.wal:
                 Path(f"{files.path}-shm").unlink(missing_ok=True)
@@ -240,7 +231,8 @@ def _probe(kind: int) -> bytes:
 
 
 def _lock_probe(shm: Identity) -> None:
-    """Set the probe lock on a `-shm` file, or stop tracking the file if this process no longer has it open."""
+    """Lock an unused byte of a `-shm` file. If this lock later disappears, SQLite has lost its own locks too."""
+    # The file stays untracked if this process no longer has it open.
     _probes.pop(shm, None)
     for descriptor in _open_files(shm)[shm]:
         with suppress(OSError):  # The descriptor was closed in the meantime.
@@ -250,10 +242,8 @@ def _lock_probe(shm: Identity) -> None:
 
 
 def _open_files(*files: Identity) -> dict[Identity, list[int]]:
-    """Return this process's open file descriptors for each of the given files.
-
-    Most of them belong to SQLite. It is harmless to lock a descriptor that belongs to other code.
-    """
+    """Return this process's open file descriptors for each of the given files."""
+    # Most of them belong to SQLite. It is harmless to lock a descriptor that belongs to other code.
     descriptors: dict[Identity, list[int]] = {file: [] for file in files}
     for name in os.listdir(DESCRIPTORS):  # noqa: PTH208 - only names are needed
         with suppress(OSError, KeyError):  # The descriptor was closed in the meantime, or is for another file.
@@ -271,10 +261,7 @@ def _check_current_files_open(files: LockedFiles) -> None:
 
 
 def _is_open_to_write(descriptor: int) -> bool:
-    """Return whether a file descriptor is open for reading and writing.
-
-    This distinguishes SQLite's descriptors from those of code that only reads the files.
-    """
+    """Return whether a file descriptor is open for both reading and writing, as SQLite's own descriptors are."""
     try:
         return fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
     except OSError:  # The descriptor was closed in the meantime.

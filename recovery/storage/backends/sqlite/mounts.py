@@ -26,10 +26,10 @@ REMEDY: Final = "Move the database to a local disk (in a container, a named volu
 
 
 def check_place(path: str) -> None:
-    """Raise Misconfigured if the location of a database file is unsafe, and log a warning if it may be unsafe.
+    """Raise Misconfigured if a database file is in an unsafe location, and log a warning if it might be.
 
-    A location is unsafe if processes would not share the same locks or write-ahead log: a network file system, a file
-    with a second hard link, or a file that is mounted without its folder.
+    A file is unsafe if it is on a network file system, has a second hard link, or is mounted without its folder. In
+    those cases, processes would not share the same locks or write-ahead log.
     """
     path = os.path.realpath(path)
     mounted, system = mount_of(path)

@@ -20,10 +20,11 @@ NEXT_CHECK: Final = "recovery.statistics_check"
 
 
 def remove_early(connection: sa.Connection, metadata: sa.MetaData) -> None:
-    """Delete the ANALYZE statistics of any table in `metadata` that had fewer than `SMALL_ROWS` rows when analyzed.
+    """Delete the query planner's statistics for tables that were still small when ANALYZE ran.
 
-    Call this in a write transaction. Each connection checks at most once every `CHECK_SECONDS`.
+    Call this in a write transaction.
     """
+    # Each connection checks at most once every `CHECK_SECONDS`.
     now = time.monotonic()
     key = (NEXT_CHECK, metadata)
     if now < connection.info.get(key, now):
