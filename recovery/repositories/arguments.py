@@ -39,7 +39,10 @@ def message_to_send(to: str | Message, payload: Payload | None, settings: Settin
 
 
 def messages_to_send(messages: Iterable[Message], settings: Settings) -> list[NewMessage]:
-    """Validate and encode the messages passed to `send_all`. An error includes the index of the invalid message."""
+    """Validate and encode the messages passed to `send_all()`.
+
+    If a message is invalid, the error gives its position in the list.
+    """
     checked = []
     for index, message in enumerate(limited(messages, "messages")):
         try:
@@ -55,7 +58,7 @@ def checked_expiry(expires_in: Duration) -> float:
 
 
 def task_filter(**criteria: Any) -> TaskFilter:
-    """Validate the filter arguments of `tasks()`, and return them as a `TaskFilter`. Times may be datetimes."""
+    """Validate the filter arguments of `queue.tasks()`, and return them as a `TaskFilter`."""
     return TaskFilter(**criteria)
 
 
@@ -67,7 +70,7 @@ def checked_page(limit: int, after: Task | None) -> int:
 
 
 def limited(items: Iterable[R], field: str) -> Iterator[R]:
-    """Yield the items of a batch. Raises InvalidEnvelope if `items` is not iterable or has more than 10,000 items."""
+    """Yield the items of a batch. Raises InvalidEnvelope if the batch is not iterable or has over 10,000 items."""
     try:
         iterator = iter(items)
     except TypeError as error:

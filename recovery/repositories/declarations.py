@@ -1,9 +1,10 @@
-"""Storage for the schedules that task functions declare with `cron=` (clause 13.9).
+"""Stores the schedules that task functions declare with `cron=` (clause 13.9).
 
-During a rolling deploy, workers run different code, and there is no way to tell which code is newer. Each worker
-therefore restores the schedules that it declares, and a run that is due is fired before its schedule is changed.
+During a rolling deploy, old and new workers may declare different schedules. Nothing shows which code is newer, so each
+worker keeps writing back its own version. If a schedule is due, its task is sent before the schedule is changed.
 
-A schedule's pause and last task are also copied to the table `schedule_states`, which earlier releases do not touch.
+The table `schedule_states` keeps a copy of whether each schedule is paused, and of the last task that it sent. Earlier
+releases do not touch that table.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ LIVE_SECONDS: Final = 150.0
 
 
 class Declaration(NamedTuple):
-    """A schedule as a task function declares it: its column values, and its names under the function's aliases."""
+    """A schedule that a task function declares with `cron=`: its column values and its former names."""
 
     definition: dict[str, Any]
     former_names: Sequence[str]
 
 
 class StateRow(Row):
-    """The state of a schedule that is preserved when the schedule's own row is deleted."""
+    """The saved state of a schedule, such as whether it is paused. It is kept even if the schedule is deleted."""
 
     name: str
     paused: str | None
@@ -50,20 +51,18 @@ class StateRow(Row):
 
 
 class DeclarationSnapshot(NamedTuple):
-    """A snapshot of all task function schedules and their saved states, taken at the time `now`."""
+    """All schedules declared with `cron=`, and their saved states, as read at one point in time."""
 
     now: float
     rows: Mapping[str, ScheduleRow]
     states: Mapping[str, StateRow]
 
     def is_stored(self, declaration: Declaration) -> bool:
-        """Return whether the stored schedule already matches `declaration`, so that nothing needs restoring.
-
-        The sender is not compared, because workers with the same code may have different principals.
-        """
+        """Return whether the database already has a schedule exactly as the task function declares it."""
         name = declaration.definition["name"]
         row = self.rows.get(name)
         state = self.states.get(name)
+        # The sender is not compared, because workers with the same code may have different principals.
         return (
             row is not None
             and row.declared_at is not None
@@ -75,7 +74,7 @@ class DeclarationSnapshot(NamedTuple):
 
 
 def is_live(row: ScheduleRow | None, now: float) -> bool:
-    """Return whether a worker declared this schedule within the last `LIVE_SECONDS`."""
+    """Return whether a worker declared this schedule recently enough for it to count as still in use."""
     return row is not None and row.declared_at is not None and now - row.declared_at < LIVE_SECONDS
 
 
@@ -87,34 +86,32 @@ class DeclarationRepository(Repository):
         self._schedules = ScheduleRepository(unit)
 
     def all(self) -> DeclarationSnapshot:
-        """Return all task function schedules and their saved states."""
+        """Return all schedules that task functions declared with `cron=`, together with their saved states."""
         table = self.tables.schedules
         rows = {row.name: row for row in self.fetch(ScheduleRow, select_schedules(table).where(is_declarable(table)))}
         states = self.fetch(StateRow, sa.select(self.tables.schedule_states)) if rows else []
         return DeclarationSnapshot(self._schedules.now(), rows, {state.name: state for state in states})
 
     def renew(self, names: Sequence[str]) -> None:
-        """Record that a live worker still declares these schedules.
-
-        Locked schedules are skipped, because another transaction is declaring or firing them.
-        """
+        """Record that a running worker still declares these schedules."""
         table = self.tables.schedules
         declared = sa.select(table.c.name).where(table.c.name.in_(names), table.c.declared_at.is_not(None))
+        # Skip locked schedules, because another transaction is declaring or firing them.
         locked = self.execute(declared.with_for_update(skip_locked=True)).scalars().all()
         self.execute(sa.update(table).where(table.c.name.in_(locked)).values(declared_at=self._schedules.now()))
 
     def declare(self, declaration: Declaration, own_names: Collection[str], since: float | None) -> None:
-        """Store a declared schedule, restore its saved state, and replace any schedules under its former names.
+        """Store a schedule that a task function declares with `cron=`.
 
-        `own_names` lists all schedule names that could belong to this worker's functions. `since` is the time at which
-        the worker last checked its schedules. A run that became due after that time still fires, even if other workers
-        changed the schedule in the meantime.
+        If the schedule was deleted or renamed, its earlier state is carried over. Copies under its former names are
+        deleted.
         """
         definition, former_names = declaration
         name = definition["name"]
         cron = stored_times(definition["cron"], definition["zone"])
         self._fire_if_live(name)
         successor = None if (state := self._saved_state(name)) is None else state.renamed_to
+        # `own_names` lists all schedule names that could belong to this worker's functions.
         if successor is None or successor in own_names or (renamed := self._schedules.lock(successor)) is None:
             successor = None
         elif is_live(renamed, self._schedules.now()):
@@ -125,6 +122,8 @@ class DeclarationRepository(Repository):
         now = self._schedules.now()
         assert row is not None  # The row is already locked.
         kept = self._current_state(name, row)
+        # `since` is the time at which the worker last checked its schedules. A run that became due after that time
+        # still fires, even if other workers changed the schedule in the meantime.
         begin = now if since is None else since
         for former in (*former_names, *([successor] if successor else [])):
             if (removed := self.retire(former)) is not None and _has_same_times(removed, cron):
@@ -142,10 +141,7 @@ class DeclarationRepository(Repository):
             self._schedules.fire(name)
 
     def retire(self, name: str) -> ScheduleRow | None:
-        """Delete a schedule, and return the deleted row or None.
-
-        The schedule's state is saved, in case another worker still declares the schedule and restores it.
-        """
+        """Delete a schedule but save its state, in case a worker declares it again. Return the deleted row or None."""
         self._fire_if_live(name)
         if (row := self._schedules.lock(name)) is not None:
             self._store_state(name, self._current_state(name, row))
@@ -163,12 +159,9 @@ class DeclarationRepository(Repository):
             self._schedules.fire(name)
 
     def _current_state(self, name: str, row: ScheduleRow | None) -> dict[str, Any]:
-        """Return a schedule's pause and last task, from its row and, if necessary, from its saved state.
-
-        The saved state is merged in if the row is missing or was never declared. Such a row may have replaced a deleted
-        schedule.
-        """
+        """Return whether a schedule is paused, when it last ran, and which task it last sent."""
         was_declared = row is not None and row.declared_at is not None
+        # A row that was never declared may have replaced a deleted schedule, so merge in the saved state.
         sources = (row, None if was_declared else self._saved_state(name))
         return _merge_states(
             *({column: getattr(source, column, None) for column in KEPT_COLUMNS} for source in sources)
@@ -183,7 +176,7 @@ class DeclarationRepository(Repository):
 
 
 def _merge_states(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge two schedule states. The result has the more recent last task, and is paused if either state is."""
+    """Merge two states of a schedule. The more recent run wins, and the result is paused if either state is."""
     later = max(first, second, key=lambda kept: (kept["last_at"] is not None, kept["last_at"] or 0))
     return {**later, "paused": first["paused"] or second["paused"]}
 

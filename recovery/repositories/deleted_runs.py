@@ -1,4 +1,7 @@
-"""Statistics about tasks that were deleted early because of `keep`. Warnings are based on them (clause 8.22)."""
+"""Statistics about tasks that were deleted because of the `keep` option (clause 8.22).
+
+Warnings about a queue are based on its past tasks, and these statistics stand in for the deleted ones.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ LONG_SECONDS: Final = 360
 
 
 class DeletedTask(Protocol):
-    """The columns of a deleted task that the statistics need."""
+    """The fields of a task that are summarized in statistics when the `keep` option deletes the task."""
 
     number: int
     queue: str
@@ -32,10 +35,10 @@ class DeletedTask(Protocol):
 
 
 class DeletedRunRepository(Repository):
-    """Aggregates deleted tasks by queue, function, start minute and waiting time."""
+    """Keeps per-minute statistics about the tasks that were deleted because of the `keep` option."""
 
     def add(self, tasks: Sequence[DeletedTask]) -> None:
-        """Add tasks that are being deleted to the statistics."""
+        """Add tasks to the per-minute statistics about deleted tasks."""
         now = float(self.execute(sa.select(NOW)).scalar_one())
         runs = defaultdict[tuple[str, str, float, int], list[float]](list)
         latest = defaultdict[str, float](float)
@@ -68,7 +71,7 @@ class DeletedRunRepository(Repository):
             self.backend.insert(self.connection, self.backend.insert_new(table, *table.primary_key.c.keys()), rows)
 
     def forget_old(self) -> None:
-        """Delete the statistics that are too old to be needed for any warning."""
+        """Delete old statistics about deleted tasks."""
         now = self.execute(sa.select(NOW)).scalar_one()
         table = self.tables.deleted_runs
         is_short = (table.c.longest_seconds < LONG_SECONDS) & (table.c.wait_minutes < LONG_SECONDS // MINUTE)
@@ -83,11 +86,14 @@ class DeletedRunRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).where(journal.c.ended_at < at).values(ended_at=at))
 
     def deleted_until(self) -> dict[str, float]:
-        """Return, by queue, the latest end time of any task that was deleted early."""
+        """For each queue, return the latest end time among the tasks deleted because of the `keep` option."""
         return self._timestamps(DELETED_EARLY)
 
     def delivered_at(self) -> dict[str, float]:
-        """Return, by recipient, the approximate time of the last delivered reply whose task was deleted early."""
+        """For each recipient, return roughly when it last received a reply.
+
+        This covers only the replies that have since been deleted because of the `keep` option.
+        """
         return self._timestamps(DELIVERED_TO)
 
     def _timestamps(self, prefix: str) -> dict[str, float]:
@@ -98,7 +104,7 @@ class DeletedRunRepository(Repository):
         return {subject.removeprefix(prefix): at for subject, at in rows}
 
     def minutes(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return per-minute statistics of the deleted tasks in these queues, from the time `since` on.
+        """Return how many deleted tasks started in each minute and how long they ran, by queue and function.
 
         Each row has `queue`, `function`, `minute_at`, `run_count`, `median_seconds` and `longest_seconds`.
         """
@@ -117,7 +123,10 @@ class DeletedRunRepository(Repository):
         return self.execute(rows.where(table.c.queue.in_(queues), table.c.minute_at >= since).group_by(*key)).all()
 
     def waits(self, queue: str, since: float) -> Sequence[Any]:
-        """Return a queue's deleted tasks as rows of `minute_at`, `wait_minutes` and `run_count`."""
+        """Count a queue's deleted tasks, grouped by the minute in which they started and by how long they waited.
+
+        Each row has `minute_at`, `wait_minutes` and `run_count`.
+        """
         table = self.tables.deleted_runs
         key = (table.c.minute_at, table.c.wait_minutes)
         rows = sa.select(*key, sa.func.sum(table.c.run_count).label("run_count"))

@@ -1,8 +1,8 @@
-"""Reads and writes journal entries.
+"""Reads and writes the journal, the table that holds the history of tasks and replies.
 
-The journal records each attempt that ended without ending its task or delivery. It also records who cancelled or
-retried a task, or replayed a reply. The row of a task or reply stores only the latest claim, and the module `journal`
-combines that row with these entries into a full history.
+The row of a task or reply stores only its latest claim, so earlier attempts are recorded as journal entries. The
+journal also records who cancelled or retried a task, and who replayed a reply. The module `journal` combines the row
+and its entries into a full history.
 """
 
 from __future__ import annotations
@@ -60,10 +60,9 @@ UNPAUSE: Final = "unpause:"
 
 
 class Kind(StrEnum):
-    """The ways in which an attempt can end.
+    """The ways in which an attempt can end, as recorded in a journal entry."""
 
-    The kind is stored separately because it cannot be derived from the reason, which may be text written by a user.
-    """
+    # The kind cannot be derived from the entry's reason, which may be text written by a user.
 
     FAILED = "failed"
     RELEASED = "released"
@@ -110,15 +109,15 @@ class TimedEntryRow(EntryRow):
 
 
 def kind_of(entry: EntryRow) -> str:
-    """Return the entry's kind, which describes how the attempt ended.
+    """Return how the attempt in a journal entry ended, such as `failed` or `released`.
 
-    The result may not be a member of `Kind` if a newer release wrote the entry.
+    A newer release may have written a value that is not in the `Kind` enum.
     """
     return str(entry.kind or KIND_BY_REASON.get(entry.reason, Kind.FAILED))
 
 
 def comment_of(journal: sa.Table, number: sa.ColumnElement[int]) -> sa.ScalarSelect[str]:
-    """Build a subquery for the comment that was added to the answer of the question with this number."""
+    """Build a subquery for the comment that a person wrote when answering a question."""
     return sa.select(journal.c.reason).where(journal.c.number == number, journal.c.subject == COMMENT).scalar_subquery()
 
 
@@ -134,7 +133,7 @@ class JournalEntryRepository(Repository):
         ended_at: float | None = None,
         kind: Kind = Kind.FAILED,
     ) -> None:
-        """Record that the latest attempt of each row ended, at `ended_at` or by default now.
+        """Write a journal entry for each given task or reply, recording that its latest attempt ended.
 
         Pass the rows as they were read before the attempt ended.
         """
@@ -143,7 +142,7 @@ class JournalEntryRepository(Repository):
     def add_each(
         self, subject: str, ended: Sequence[tuple[LeaseRow, str, Kind]], *, ended_at: float | None = None
     ) -> None:
-        """Record that the latest attempt of each row ended, with a separate reason and kind for each row."""
+        """Record the end of several attempts in the journal, each with its own reason."""
         attempts = [
             {
                 "number": row.number,
@@ -161,16 +160,13 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, attempts)
 
     def add_action(self, subject: str, row: LeaseRow, by: str | None, why: str | None) -> None:
-        """Record who performed an action, such as a cancellation, on a locked row, and why.
-
-        `subject` names the action. If `by` is None, the entry's `owner` is an empty string.
-        """
+        """Record in the journal who acted on a locked task or reply (for example, who cancelled it), and why."""
         self.add_actions(subject, [row], by, why)
 
     def add_actions(
         self, subject: str, rows: Sequence[LeaseRow], by: str | None, why: str | None, kind: Kind | None = None
     ) -> None:
-        """Record who performed an action, such as a cancellation, on several locked rows, and why."""
+        """Record in the journal who acted on several locked tasks or replies (for example, cancelled them), and why."""
         action = {"subject": subject, "owner": by or "", "reason": why or "", "kind": kind and kind.value}
         entries = [
             dict(action, number=row.number, fence=row.fence, attempt=row.attempts, claimed_at=row.now, ended_at=row.now)
@@ -179,10 +175,9 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, entries)
 
     def add_failure_details(self, details: Sequence[tuple[TaskRow, str, str]]) -> None:
-        """Store the tracebacks or causes of failed attempts, given as `(row, subject, text)` tuples.
+        """Store the traceback or failure cause of each given task's latest attempt in the journal.
 
-        Each text belongs to the row's latest attempt. It is ignored if that attempt already has an entry with the same
-        subject.
+        A traceback or cause that is already stored is not overwritten.
         """
         entries = [
             {"number": row.number, "subject": subject, "fence": row.fence - row.resumes, "attempt": row.attempts}
@@ -194,7 +189,7 @@ class JournalEntryRepository(Repository):
             self.backend.insert(self.connection, insert, entries)
 
     def reset_chain_limits(self, retries: Iterable[StoredTaskRow]) -> None:
-        """Reset the task count of each retry's chain, so that counting towards the limit restarts at the retry."""
+        """Give retried tasks a fresh allowance of descendants under the `chain_tasks_max` limit."""
         unused = {"attempt": 0, "owner": "", "reason": ""}
         entries = [
             {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
@@ -203,18 +198,16 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, [entry | unused for entry in entries])
 
     def was_upgraded_within(self, seconds: float) -> bool:
-        """Return whether the database was upgraded from the first release less than `seconds` ago.
-
-        The age of converted rows is measured from the upgrade, so in that case no row counts as older than `seconds`.
-        """
+        """Return whether the database was upgraded from the first release within the given number of seconds."""
+        # The age of converted rows is measured from the upgrade, so in that case no row counts as older than `seconds`.
         journal = self.tables.journal
         upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
         return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
 
     def last_restore(self) -> int | None:
-        """Return the initial fence that the latest restore set, or None if the database was never restored.
+        """Return the fence at which tasks start after the latest restore from a backup, or None if there was none.
 
-        The value is unique to this copy of the database.
+        The value is different for every restore, so it also identifies the restore.
         """
         journal = self.tables.journal
         fences = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == 0, journal.c.subject == RESTORE)

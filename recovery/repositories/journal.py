@@ -1,4 +1,4 @@
-"""`JournalRepository`, which builds a task's history from its rows (the latest claim) and its journal entries."""
+"""Builds the history of a task from its current row and its journal entries."""
 
 from __future__ import annotations
 
@@ -59,18 +59,19 @@ class JournalRepository(PublicRepository):
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """All rows needed to build a task's timeline. `approvals` contains its approval questions, oldest first."""
+    """The database rows that are needed to build the timeline of one task."""
 
     row: StoredTaskRow
     task: Task
     entries: Sequence[TimedEntryRow]
     steps: Sequence[StepCallRow]
+    # The task's approval questions, oldest first.
     approvals: Sequence[StoredTaskRow]
     reply: StoredReplyRow | None
     notice: ReplyRow | None
 
     def timeline(self) -> tuple[Transition, ...]:
-        """Return all state changes of the task, its reply and its notice, oldest first."""
+        """Return all state changes of the task, oldest first, including the delivery of its reply or notification."""
         changes = list(self._task_changes())
         if (reply := self.reply) is not None:
             changes += _changes(REPLY, reply, reply.created_at, self.entries, reply.last_error)
@@ -98,7 +99,7 @@ class History:
 
 
 def history_of(unit: Unit, row: StoredTaskRow, task: Task) -> History:
-    """Load the `History` of a task, given its database row and the corresponding `Task`."""
+    """Load the journal entries, steps and other rows that make up the history of a task."""
     lookups = LookupRepository(unit)
     reply = ReplyRepository(unit).stored(row.number)
     entries = JournalEntryRepository(unit).of_message(row.number)
@@ -116,12 +117,12 @@ def history_of(unit: Unit, row: StoredTaskRow, task: Task) -> History:
 
 
 def numbered(timeline: Iterable[Transition], task_id: str) -> tuple[Transition, ...]:
-    """Return the state changes with `seq` set to their position (from 1) and `task_id` filled in."""
+    """Number a task's state changes from 1, and add the task id to each."""
     return tuple(replace(change, seq=seq, task_id=task_id) for seq, change in enumerate(timeline, 1))
 
 
 def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Transition]:
-    """Return a task's state changes with the period added during which it was blocked, waiting for its key."""
+    """Add the `blocked` state to a task's state changes, if the task had to wait for its key."""
     first, *later = changes
     if row.key is None or row.key_taken_at == row.received_at or first.to_state in states.TASK_ENDED:
         return [first, *later]
@@ -136,12 +137,10 @@ def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Tr
 
 
 def _end_reason(task: Task) -> str | None:
-    """Return the reason why a task ended.
-
-    If the task failed because its only attempt was released, the reason for the release is appended.
-    """
+    """Return the reason why a task ended, as shown in its history."""
     is_exhausted = task.state == states.FAILED and task.reason == states.ATTEMPTS_EXHAUSTED
     has_details = task.max_attempts == 1 and task.last_error not in (None, states.LEASE_EXPIRED, states.RELEASED)
+    # If the task failed because its only attempt was released, append the reason for the release.
     return f"{task.reason}: {task.last_error}" if is_exhausted and has_details else task.reason
 
 
@@ -159,10 +158,8 @@ def _first_state(task: Task, calls: Sequence[Call], entries: Sequence[TimedEntry
 
 
 def _with_wakes(changes: Sequence[Transition], row: StoredTaskRow, calls: Sequence[Call]) -> Iterator[Transition]:
-    """Yield a task's state changes, inserting a change from suspended to pending wherever the task was woken.
-
-    The journal does not record wake-ups, so the time at which the task's last call ended is used.
-    """
+    """Yield a task's state changes, adding a change from suspended to pending wherever the task was woken."""
+    # The journal does not record wake-ups, so use the time at which the task's last call ended.
     ends = sorted(call.ended_at for call in calls if call.ended_at is not None)
     was_woken = False
     for change, following in zip(changes, [*changes[1:], None], strict=True):
@@ -223,7 +220,7 @@ def _changes(
 
 
 def _resume_reason(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
-    """Return `states.RESUMED` if the claim with this fence continued an existing attempt, and otherwise None."""
+    """Return the reason `RESUMED` if a claim continued an existing attempt, or None if it began a new attempt."""
     before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
     is_continued = (
         before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)

@@ -1,8 +1,7 @@
-"""Lease handling shared by tasks and replies. An owner claims a row, and the claim is valid for a limited time.
+"""Lease handling shared by tasks and replies. A lease is the limited time for which a claim is valid.
 
 Every operation locks the rows, reads the clock, decides in Python, and then writes. The clock is read after locking,
-because a lease can expire during the wait for a lock. SQLite has no row locks, so there the transaction holds the
-database's write lock instead.
+because a lease can expire during the wait for a lock. SQLite has no row locks, so it locks the whole database instead.
 """
 
 from __future__ import annotations
@@ -45,23 +44,21 @@ _Claimable = TypeVar("_Claimable", bound=ClaimableRow)
 
 
 class Requeue(NamedTuple, Generic[_State]):
-    """A request to make a claimed row pending again.
-
-    `values` contains additional columns to store. All items in a batch must have the same columns in `values`.
-    """
+    """A request to make a claimed task or reply pending again."""
 
     row: _State
     available_at: float
     reason: str
     kind: Kind
+    # Additional columns to store. All items in a batch must have the same columns here.
     values: Mapping[str, Any]
 
     def keeps_error(self) -> bool:
-        """Return whether to keep the `last_error` of an earlier attempt, because the task did not run this time."""
+        """Return whether the task keeps its previous error message, because it was released without being run."""
         return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
 
     def changes(self) -> dict[str, Any]:
-        """Return the column values to write to the row."""
+        """Return the column values to store when the task or reply becomes pending again."""
         error = {} if self.keeps_error() else {"last_error": self.reason}
         return {"available_at": self.available_at, **error, **self.values}
 
@@ -82,10 +79,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     @abstractmethod
     def topic_of(self, row: _State) -> str:
-        """Return the notification topic to announce when this row becomes pending."""
+        """Return the topic on which to notify waiting workers or dispatchers when a task or reply becomes pending."""
 
     def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, _Named]:
-        """Lock the rows for these task ids, and return them by task id. Their `now` is read after locking."""
+        """Lock the tasks or replies with these task ids, and return their rows by task id."""
         valid_ids = [task_id for task_id in task_ids if is_text_key(task_id)]
         if not valid_ids:
             return {}
@@ -93,11 +90,11 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return {row.task_id: row for row in self.fetch(self.named_row, lock, **among_parameter("task_ids", valid_ids))}
 
     def lock_one(self, task_id: str) -> _Named | None:
-        """Lock and return the row for one task id, or return None if it does not exist."""
+        """Lock and return the task or reply with this task id, or return None if it does not exist."""
         return next(iter(self.lock([task_id]).values()), None)
 
     def lock_valid(self, task_id: str, claim: Claim | Delivery) -> _Named:
-        """Lock and return the claimed row. Raises Fenced if the claim is not valid."""
+        """Lock and return the task or reply that a claim refers to. Raises Fenced if the claim is not valid."""
         row = self.lock_one(task_id)
         if row is None:
             raise fenced(claim, f"the {self.subject} is unknown", None)
@@ -106,7 +103,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return row
 
     def refusal_reason(self, row: LeaseRow, claim: Claim | Delivery) -> str | None:
-        """Return the reason why a claim on a locked row is invalid (clause 4.1), or None if it is valid."""
+        """Return the reason why a claim is no longer valid (clause 4.1), or None if it is valid."""
         if row.state != self.claimed_state:
             return f"the {self.subject} is {row.state}"
         if (row.fence, row.owner) != (claim.fence, claim.owner):
@@ -122,11 +119,12 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Lock and return claimable rows, after passing any overdue rows to `update_overdue`.
+        """Run a claim query for replies or question notifications, and return the rows that it locked.
 
-        `claimable` is a query built with `claimable_rows`. It is run once for each item of `parameter_sets`.
+        Rows with an expired lease are first passed to the given callback.
         """
 
+        # `claimable` comes from `claimable_rows`. It is run once for each item of `parameter_sets`.
         def lock(*, even_if_overdue: bool) -> list[_Claimable]:
             return [
                 row
@@ -144,9 +142,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return lock(even_if_overdue=True)
 
     def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> bool:
-        """Lock up to 100 overdue rows and pass them to `update_overdue`. Return whether more may remain.
+        """Lock up to 100 tasks or replies whose lease or deadline has expired, and pass them to a callback.
 
-        A database error is rolled back and ignored, so that the surrounding claim can continue.
+        Return whether more may remain. Database errors are rolled back and ignored, so that the transaction can
+        continue.
         """
         rows: list[_State] = []
         try:
@@ -160,9 +159,9 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return len(rows) == OVERDUE_MAX
 
     def claim_rows(self, rows: Sequence[ClaimableRow], owner: str, lease_seconds: float, **values: Any) -> float:
-        """Claim locked rows for `owner`, and return the time at which the lease expires.
+        """Mark locked tasks or replies as claimed, and return the time at which their lease expires.
 
-        `values` contains additional columns to store.
+        Extra keyword arguments are stored as column values.
         """
         now = max(row.now for row in rows)
         lease_until = now + lease_seconds
@@ -173,24 +172,22 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
     def requeue(
         self, rows: Sequence[_State], available_at: float, reason: str, kind: Kind = Kind.FAILED, **values: Any
     ) -> None:
-        """Make claimed rows pending again, with the same time and reason for all of them."""
+        """Make claimed tasks or replies pending again, all with the same reason and next start time."""
         self.requeue_each([Requeue(row, available_at, reason, kind, values) for row in rows])
 
     def requeue_each(self, items: Sequence[Requeue[_State]]) -> None:
-        """Make claimed rows pending again, and record each ended attempt in the journal.
-
-        The journal entry is needed because the next claim overwrites the attempt's columns in the row.
-        """
+        """Make claimed tasks or replies pending again, and record each ended attempt in the journal."""
         for keeps_error in {item.keeps_error() for item in items}:  # An UPDATE must set the same columns in all rows.
             batch = [item for item in items if item.keeps_error() == keeps_error]
             changes = [item.changes() for item in batch]
             self.update_each(self.table, [item.row for item in batch], changes, state=states.PENDING, lease_until=None)
         for topic in {self.topic_of(item.row) for item in items}:
             self.unit.announce(topic)
+        # The journal entry is needed because the next claim overwrites the attempt's columns in the row.
         JournalEntryRepository(self.unit).add_each(self.subject, [(item.row, item.reason, item.kind) for item in items])
 
     def overdue_ids(self) -> Sequence[str]:
-        """Return the task ids of all overdue rows."""
+        """Return the task ids of all tasks or replies whose lease has expired or whose deadline has passed."""
         inbox = self.tables.inbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == self.table.c.number).scalar_subquery()
         queries = _overdue(self.table, self.open_states, task_id)
@@ -198,7 +195,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
 
 def fenced(claim: Claim | Delivery, reason: str, row: MessageRow | None) -> Fenced:
-    """Build the `Fenced` error for an invalid claim. If `row` is given, the error includes the sender's message id."""
+    """Build the `Fenced` error for an invalid claim. The error includes the sender's message id if it is known."""
     identity = claim.task_id if isinstance(claim, Claim) else claim.reply_id
     if row is None:
         return Fenced(identity, claim.fence, reason)
@@ -210,9 +207,9 @@ def fenced(claim: Claim | Delivery, reason: str, row: MessageRow | None) -> Fenc
 def rows_by_id(
     tables: Tables, table: sa.Table, *, is_one: bool, skip_locked: bool, is_named: bool = True
 ) -> sa.Select[Any]:
-    """Build the query that locks the rows for the task ids in `:task_ids`.
+    """Build the query that locks tasks or replies by task id.
 
-    With `is_named=False`, the result may omit the sender and the message id.
+    Pass `is_named=False` if the sender and the message id are not needed in the result.
     """
     inbox = tables.inbox
     message = (inbox.c.task_id, inbox.c.sender, inbox.c.message_id)
@@ -233,7 +230,7 @@ def rows_by_id(
 
 @cache
 def _lock_overdue(table: sa.Table, open_states: tuple[str, ...]) -> list[sa.Select[Any]]:
-    """Build the queries that lock the longest-overdue rows, skipping rows that other transactions have locked."""
+    """Build the queries that lock tasks or replies whose lease or deadline has expired, most overdue first."""
     limit = sa.bindparam("limit", type_=sa.Integer)
     queries = _overdue(table, open_states, *state_columns(table))
     return [with_time(rows.limit(limit).with_for_update(key_share=True, skip_locked=True)) for rows in queries]
@@ -247,14 +244,17 @@ def _any_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.Select[Any
 def has_overdue(
     table: sa.Table, open_states: tuple[str, ...], since: sa.ColumnElement[float] | None = None
 ) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that at least one row is overdue. Leases that expired before `since` are ignored."""
+    """Build the SQL condition that any task or reply has an expired lease or deadline.
+
+    If a time `since` is given, leases that expired before it are ignored.
+    """
     active, *others = _overdue(table, open_states, table.c.number)
     queries = [active if since is None else active.where(overdue_at(table) >= since), *others]
     return sa.or_(*(rows.limit(sa.literal_column("1")).scalar_subquery().is_not(None) for rows in queries))
 
 
 def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnElement[Any]) -> list[sa.Select[Any]]:
-    """Build the queries that select overdue rows, one for each index that can contain such rows."""
+    """Build the queries that select tasks or replies with an expired lease or deadline, one query per index."""
     rows = sa.select(*columns).correlate(None)
     queries = [rows.where(is_overdue(table, open_states)).order_by(overdue_at(table))]
     if "deadline" in table.c:
@@ -264,20 +264,18 @@ def _overdue(table: sa.Table, open_states: tuple[str, ...], *columns: sa.ColumnE
 
 
 def is_overdue(table: sa.Table, open_states: tuple[str, ...]) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a row is still open although its lease has expired or its deadline has passed.
-
-    The condition matches an index.
-    """
+    """Build the SQL condition that an open task or reply has an expired lease or deadline."""
+    # This condition matches an index.
     return in_state(table, *open_states) & (overdue_at(table) <= NOW_ONCE)
 
 
 def state_columns(table: sa.Table) -> list[sa.Column[Any]]:
-    """Return the columns of `table` that are listed in `STATE_COLUMNS`."""
+    """Return the columns that are read whenever a task or reply is locked."""
     return [table.c[name] for name in STATE_COLUMNS if name in table.c]
 
 
 def with_time(rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Wrap a locking query in an outer query that adds the current time as `now`, read after the lock is acquired."""
+    """Add a column `now` to a locking query. It holds the time after the lock was acquired."""
     return sa.select(rows.subquery("locked"), NOW.label("now"))
 
 
@@ -289,10 +287,10 @@ def claimable_rows(
     has_bookmark: bool = False,
     columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Build a subquery that locks the first `:limit` claimable replies or notices that match `conditions`.
+    """Build a subquery that locks the next claimable replies or question notifications.
 
-    `columns` are selected in addition to the table's columns. Unless `:even_if_overdue` is true, the subquery returns
-    no rows while any row is overdue.
+    Expired leases must be handled first, so the subquery returns nothing while there are any. Set the bind parameter
+    `even_if_overdue` to skip that check.
     """
     rows = sa.select(*table.c, *columns).where(in_state(table, states.PENDING), *conditions)
     rows = rows.order_by(*order, table.c.number)

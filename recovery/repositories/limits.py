@@ -1,8 +1,10 @@
-"""Queue limits: the concurrency limit, the rate limit, and holds, by which a handler stops a queue for a while.
+"""Queue limits: the concurrency limit, the rate limit, and holds (temporary stops that a handler requests).
 
-A claim locks the queue's row in the limits table, and then counts the running tasks in a separate statement. Slots are
-never released explicitly. A slot counts only while its task is running, so a crash cannot leak one. Workers wait only
-briefly for the lock on a queue's row.
+To claim tasks, a worker locks the queue's limits, and then counts the running tasks in a separate statement. It waits
+only briefly for that lock.
+
+Under a concurrency limit, each running task occupies a slot. A slot counts only while its task is running, so it needs
+no explicit release, and a crash cannot leak it.
 """
 
 from __future__ import annotations
@@ -39,11 +41,7 @@ BEHIND_SECONDS: Final = 0.2
 
 
 class LimitRow(Row):
-    """A queue's limits and its current usage.
-
-    `running` is the number of occupied slots. `isolated_since` is the time since which a task that must run alone has
-    been claimable, or None if there is no such task.
-    """
+    """A queue's limits, and how much of them is currently in use."""
 
     queue: str
     rate: str | None
@@ -52,12 +50,14 @@ class LimitRow(Row):
     next_at: float | None
     held_until: float | None
     hold_reason: str | None
+    # The number of occupied slots.
     running: int
+    # The time since which a task that must run alone has been claimable, or None if there is no such task.
     isolated_since: float | None
     now: float
 
     def held_seconds(self) -> float:
-        """Return the seconds remaining until the queue's hold ends, or 0 if the queue is not on hold."""
+        """Return how many more seconds the queue is on hold (temporarily stopped), or 0 if it is not on hold."""
         return 0.0 if self.held_until is None else max(0.0, self.held_until - self.now)
 
     def free_slots(self) -> int:
@@ -65,12 +65,12 @@ class LimitRow(Row):
         return BATCH_MAX if self.running_max is None else max(0, self.running_max - self.running)
 
     def starts(self) -> int:
-        """Return how many tasks may start now."""
+        """Return how many tasks the queue's limits allow to start now."""
         paced = BATCH_MAX if self.rate is None else Pace.of(self.rate).starts(self.next_at, self.now)
         return 0 if self.held_seconds() else min(paced, self.free_slots())
 
     def is_empty(self) -> bool:
-        """Return whether the queue has no limit, fairness setting or active hold left."""
+        """Return whether the queue has no limits, no fair scheduling, and no temporary hold."""
         return self.rate is None and self.running_max is None and not (self.fair or self.held_seconds())
 
     def readiness(self) -> Readiness:
@@ -84,7 +84,8 @@ class LimitRow(Row):
         return Readiness(None, max(self.held_seconds(), paced_seconds, 0.0 if self.free_slots() else FULL_POLL_SECONDS))
 
     def reason(self) -> str | None:
-        """Describe the limit that keeps tasks from starting, or return None. The text is worded to follow "but"."""
+        """Describe the limit that keeps the queue's tasks from starting, or return None if no limit does."""
+        # The text is worded to follow "but".
         if seconds := self.held_seconds():
             why = f": {shortened(self.hold_reason, 160)}" if self.hold_reason else ""
             return f"a handler has put the queue on hold for {math.ceil(seconds)} s more{why}"
@@ -95,10 +96,10 @@ class LimitRow(Row):
 
 
 class LimitRepository(Repository):
-    """Sets and reads queue limits, and counts task starts against them."""
+    """Sets and reads queue limits, and counts each started task against them."""
 
     def set(self, queue: str, rate: str | None, running: int | None, fair: bool) -> None:
-        """Replace the limits of a queue. An active hold is not affected."""
+        """Replace the limits of a queue. If the queue is on hold (temporarily stopped), it stays on hold."""
         queue = checked_limits(queue, rate, running, fair)
         pace = None if rate is None else Pace.of(rate)
         self._lock_or_add(queue)
@@ -114,9 +115,9 @@ class LimitRepository(Repository):
         self._changed(queue)
 
     def try_to_hold(self, queue: str, seconds: float, reason: str | None) -> bool:
-        """Put a queue on hold, so that none of its tasks starts for `seconds`. A longer existing hold is kept.
+        """Put a queue on hold, so that none of its tasks starts for the given number of seconds.
 
-        Return False if the queue's row could not be locked in time.
+        An existing hold is never shortened. Return False if the queue's limits could not be locked in time.
         """
         if not try_locking(self.connection, lambda: self._lock_or_add(queue), WAIT_MS):
             return False
@@ -128,7 +129,7 @@ class LimitRepository(Repository):
         return True
 
     def end_hold(self, queue: str) -> bool:
-        """End the hold on a queue, and return whether the queue was on hold."""
+        """Let a queue that is on hold start tasks again. Return whether it was on hold."""
         if not any(row.held_seconds() for row in self.of_queues([queue]).values()):
             return False
         self._update(queue, held_until=None, hold_reason=None)
@@ -151,9 +152,9 @@ class LimitRepository(Repository):
         return {row.queue: row for row in self.fetch(LimitRow, wanted, **among_parameter("queues", list(queues)))}
 
     def lock_for_starts(self, queues: Collection[str]) -> dict[str, LimitRow | None]:
-        """Lock the limits of these queues in preparation for a claim, and return them by queue name.
+        """Lock the limits of these queues before claiming tasks, and return the limits by queue name.
 
-        The value is None if no task in that queue may start now. Queues without limits are omitted.
+        A queue maps to None if it may not start any task now. Queues without limits are omitted.
         """
         rows = self.of_queues(queues)
         locked = self._lock([queue for queue, row in rows.items() if row.starts()])
@@ -163,7 +164,7 @@ class LimitRepository(Repository):
         return dict.fromkeys(rows) | {queue: row for queue, row in locked.items() if row.starts()}
 
     def count_starts(self, limit: LimitRow, numbers: Sequence[int], now: float) -> None:
-        """Count newly claimed tasks against their queue's rate limit and concurrency limit. `limit` must be locked."""
+        """Count newly claimed tasks against their queue's rate and concurrency limits, which must be locked."""
         if limit.rate is not None:
             pace = Pace.of(limit.rate)
             next_at = pace.first_start(limit.next_at, now) + len(numbers) * pace.interval_seconds
@@ -171,16 +172,16 @@ class LimitRepository(Repository):
         self._add_slots(limit, numbers)
 
     def refund_starts(self, counts: Mapping[str, int]) -> None:
-        """Refund the rate limit for tasks that were claimed but did not run. `counts` has their number per queue."""
+        """Stop counting tasks against their queue's rate limit, because they were claimed but did not run."""
         paced = [queue for queue, row in self.of_queues(counts).items() if row.rate is not None]
         for queue, row in self._lock(paced).items():
             if row.rate is not None and row.next_at is not None:
                 self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
-        """Take a slot for a locked task whose claim is being resumed.
+        """Count a task against its queue's concurrency limit again, because its claim is being resumed.
 
-        Return False if the queue is at its concurrency limit, or if its limits could not be locked.
+        Return False if the queue is full, or if its limits could not be locked.
         """
         limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
         if limit is None or limit.running_max is None:
@@ -200,7 +201,7 @@ class LimitRepository(Repository):
             )
 
     def _lock(self, queues: Sequence[str]) -> dict[str, LimitRow]:
-        """Lock the limits of these queues, and return their current rows. Rows that cannot be locked are omitted."""
+        """Lock and return the limits of these queues. A queue is omitted if its limits cannot be locked in time."""
         if not queues:
             return {}
 
@@ -221,18 +222,19 @@ class LimitRepository(Repository):
         self.backend.execute(self.connection, _update(self.tables.limits), {"of_queue": queue, **values})
 
     def _changed(self, queue: str) -> None:
-        """Wake a queue's workers after its limits changed, and delete its locked limits row if no limit remains.
-
-        Claims are faster for a queue that has no such row.
-        """
+        """Wake a queue's workers after its limits changed, and delete its row of limits if none are left."""
         limits = self.tables.limits
+        # Claims are faster for a queue that has no row. The caller has already locked the row.
         if any(row.is_empty() for row in self.of_queues([queue]).values()):
             self.execute(sa.delete(limits).where(limits.c.queue == queue))
         self.unit.announce(topics.of_queue(queue))
 
 
 def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that any queue in the bind parameter `name` has limits. See `among_parameter`."""
+    """Build the SQL condition that at least one of the given queues has limits.
+
+    The queue names come from a bind parameter that `among_parameter()` creates.
+    """
     limits = tables.limits
     has_row = sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))
     if is_one:
@@ -243,12 +245,10 @@ def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[b
 
 
 def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a slot's task is still running.
-
-    The queue is compared too, because SQLite may have reused the task's number for a task in another queue.
-    """
+    """Build the SQL condition that a concurrency slot is occupied, meaning that its task is still running."""
     slots = tables.slots
     tasks = tables.tasks
+    # Compare the queue too, because SQLite may have reused the task's number for a task in another queue.
     is_occupying = (tasks.c.state == states.RUNNING) & (tasks.c.queue == slots.c.queue)
     task = sa.select(is_occupying).where(tasks.c.number == slots.c.number).correlate(slots)
     return sa.func.coalesce(task.scalar_subquery(), sa.false(), type_=sa.Boolean)
@@ -290,7 +290,8 @@ def _delete_free_slots(tables: Tables) -> sa.Delete:
 
 @cache
 def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.Insert:
-    """Build an INSERT for slots that ignores duplicates, because a task may still have one from an earlier attempt."""
+    """Build the INSERT that records which tasks occupy a queue's concurrency slots."""
+    # Ignore duplicates, because a task may still have a slot from an earlier attempt.
     return insert_new(slots, "queue", "number")
 
 

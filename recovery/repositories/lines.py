@@ -1,7 +1,7 @@
 """Decides the initial state of new tasks that have a key.
 
-A new task acquires its key if the key is free, and is otherwise blocked behind the key's holder. With `if_open`, the
-new task may instead be skipped, or may replace earlier tasks.
+A new task acquires its key if the key is free. Otherwise it is blocked until its predecessors have ended. With the
+`if_open` option, the new task may instead be skipped, or may replace earlier tasks.
 """
 
 from __future__ import annotations
@@ -30,17 +30,15 @@ NumberedMessage = tuple[int, NewMessage]
 
 
 class InitialState(NamedTuple):
-    """The initial state of a new task.
-
-    A task that ends immediately has either a `reason` or a `result`, which is canonical JSON. For a debounced task,
-    `burst_at` is the time at which its burst of messages began, and `is_replaced` is true if a later message in the
-    burst cancelled the task.
-    """
+    """The state in which a new task is created, with its result or reason if it ends immediately."""
 
     state: str = states.PENDING
     reason: str | None = None
+    # Canonical JSON.
     result: str | None = None
+    # For a debounced task, the time at which its burst of messages began.
     burst_at: float | None = None
+    # Whether a later message in the same burst cancelled this debounced task.
     is_replaced: bool = False
 
 
@@ -56,12 +54,13 @@ class OpenRow(NumberedRow):
 
 @dataclass(frozen=True, slots=True)
 class OpenTask:
-    """An open task that `if_open` may apply to. `row` is None if the task is part of the batch being stored."""
+    """An earlier open task with the same key as a new message. The message's `if_open` option applies to it."""
 
     number: int
     task_id: str
     is_retry: bool
     burst_at: float | None
+    # None if the task is part of the batch being stored.
     row: OpenRow | None = None
 
     @classmethod
@@ -71,12 +70,15 @@ class OpenTask:
 
 
 class LineRepository(Repository):
-    """Queues new tasks behind their keys, and applies `if_open`. The keys must already be locked."""
+    """Queues each new task behind the tasks with the same key, and applies its `if_open` option.
+
+    The keys must already be locked.
+    """
 
     def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, InitialState]:
-        """Return the initial state of each new task by number, and store any new key holders.
+        """Decide whether each new task gets its key, waits for it, or is cancelled. Return the states by number.
 
-        `holders` is updated in place.
+        When a task gets a key, this is recorded both in the database and in the dict `holders`.
         """
         before = dict(holders)
         starts: dict[int, InitialState] = {}
@@ -95,7 +97,7 @@ class LineRepository(Repository):
     def _line_up(
         self, messages: Sequence[NumberedMessage], name: str, holders: Holders, now: float, *, is_new_key: bool
     ) -> dict[int, InitialState]:
-        """Apply `if_open` to one sender's messages for one key, in order, and return their initial states."""
+        """Decide the initial states of new tasks that share a key and a sender, applying their `if_open` options."""
         first = messages[0][1]
         modes = set() if is_new_key else {message.if_open for _, message in messages}
         parameters = {"queue": first.queue, "key": first.key, "sender": first.sender, "at": now}
@@ -135,7 +137,7 @@ class LineRepository(Repository):
         return starts
 
     def _lock_blocked(self, modes: set[str | None], parameters: dict[str, Any]) -> list[OpenRow]:
-        """Lock and return the sender's blocked tasks that are needed to apply the `if_open` values in `modes`."""
+        """Lock and return the blocked tasks that a new message's `if_open` option has to consider."""
         if modes <= {None}:
             return []
         if modes <= {None, DEBOUNCE}:
@@ -147,10 +149,9 @@ class LineRepository(Repository):
         return rows
 
     def _try_to_replace(self, holder: OpenTask, message: NewMessage, now: float) -> bool:
-        """Return whether a debounced message may replace the key's holder, and lock the holder if so.
+        """Try to lock the task that holds a key, so that a debounced message can replace it.
 
-        Only a holder that has never started and is not a retry can be replaced. A holder that another transaction has
-        locked is left alone, because it is being claimed or ended.
+        Return False if the task cannot be replaced, for example because it has started or is a retry.
         """
         if holder.burst_at is not None and now > holder.burst_at + DEBOUNCE_DELAYS_MAX * message.delay:
             # The maximum delay has passed. Concurrent senders could otherwise keep the holder locked, so that every
@@ -158,6 +159,7 @@ class LineRepository(Repository):
             return False
         if holder.is_retry or holder.row is None:
             return not holder.is_retry
+        # The query skips a holder that another transaction has locked, because it is being claimed or ended.
         return bool(self.fetch(NumberedRow, _lock_unstarted(self.tables), holder=holder.number))
 
     def _cancel(self, replaced: Sequence[tuple[OpenRow, str]], now: float) -> None:
@@ -170,11 +172,8 @@ class LineRepository(Repository):
 def _skip_reason(
     message: NewMessage, holder: OpenTask | None, blocked: dict[int, OpenTask], ending_id: str | None
 ) -> str | None:
-    """Return the reason for skipping a new message under `if_open="unique"` or `"skip"`, or None to keep it.
-
-    The reason names the open task that makes the message redundant. `ending_id` identifies a task that is finishing in
-    this transaction, which does not count as open.
-    """
+    """Return the reason for skipping a new message under `if_open="unique"` or `"skip"`, or None to keep it."""
+    # `ending_id` identifies a task that is finishing in this transaction, which does not count as open.
     if message.if_open == UNIQUE:
         if message.parent and message.message_id.startswith(THEN_PREFIX):
             ending_id = message.parent.task_id
@@ -188,17 +187,15 @@ def _skip_reason(
 
 
 def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[OpenTask]:
-    """Return the blocked tasks that a new message cancels under `if_open="replace"` or `"debounce"`.
-
-    A debounce does not cancel a retry, because the retry continues work that has already begun.
-    """
+    """Return the blocked tasks that a new message cancels under `if_open="replace"` or `"debounce"`."""
     if message.if_open not in (REPLACE, DEBOUNCE):
         return []
+    # A debounce does not cancel a retry, because the retry continues work that has already begun.
     return [task for task in blocked.values() if message.if_open == REPLACE or not task.is_retry]
 
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
-    """Return the task's sender column, followed by all `OpenRow` columns except `number`."""
+    """Return the task columns that are needed to apply the `if_open` option, with the sender first."""
     tasks = tables.tasks
     inbox = tables.inbox
     ids = (
@@ -210,12 +207,10 @@ def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
 
 @cache
 def _holder(tables: Tables) -> sa.Select[Any]:
-    """Build the query that selects the task `:holder`, provided that it is open and was sent by `:sender`.
-
-    A task can have ended without having passed its key on yet.
-    """
+    """Build the query for the task that holds a key. It matches only an open task from the given sender."""
     tasks = tables.tasks
     sender, *others = _columns(tables)
+    # A task can have ended without having passed its key on yet.
     is_open = (tasks.c.ended_at.is_(None), tasks.c.deadline + 0 > sa.bindparam("at", type_=sa.Double))
     is_holder = (tasks.c.number == sa.bindparam("holder"), tasks.c.key.concat("") == sa.bindparam("key"))
     return sa.select(tasks.c.number, *others).where(*is_holder, *is_open, sender == sa.bindparam("sender"))
@@ -223,12 +218,10 @@ def _holder(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _lock_unstarted(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks the task `:holder` if it is pending and has never been claimed.
-
-    The journal is checked too, because a restore clears `claimed_at` but keeps the entries for earlier attempts.
-    """
+    """Build the query that locks a task only if it is pending and has never been claimed."""
     tasks = tables.tasks
     journal = tables.journal
+    # Check the journal too, because a restore clears `claimed_at` but keeps the entries for earlier attempts.
     attempt = sa.select(journal.c.fence).where(journal.c.number == tasks.c.number, journal.c.subject == TASK).limit(1)
     is_unstarted = (
         tasks.c.state.concat("") == states.PENDING,
@@ -241,13 +234,11 @@ def _lock_unstarted(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _blocked_of_sender(tables: Tables, *, only_first: bool) -> sa.Select[Any]:
-    """Build the query that locks the tasks from `:sender` that are blocked on a key, in order of receipt.
-
-    Tasks whose deadline has passed are excluded, because they will never run.
-    """
+    """Build the query that locks one sender's tasks that are waiting for a key, oldest first."""
     tasks = tables.tasks
     sender, *others = _columns(tables)
     rows = blocked_tasks(tasks, sa.bindparam("queue"), sa.bindparam("key")).add_columns(*others)
+    # Exclude tasks whose deadline has passed, because they will never run.
     rows = rows.where(sender == sa.bindparam("sender"), tasks.c.deadline > sa.bindparam("at"))
     return rows.limit(1 if only_first else None).with_for_update(key_share=True)
 
@@ -260,10 +251,9 @@ def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks the sender's blocked tasks, starting from its latest debounced task.
-
-    That task already replaced the earlier ones. Starting there avoids scanning their dead index entries on PostgreSQL.
-    """
+    """Build the query that locks a sender's blocked tasks, skipping those older than its latest debounced task."""
+    # The latest debounced task already replaced the earlier ones. Starting there avoids scanning their dead index
+    # entries on PostgreSQL.
     tasks = tables.tasks
     rows = _blocked_of_sender(tables, only_first=False)
     last = tasks.alias("last")

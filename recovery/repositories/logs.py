@@ -1,4 +1,4 @@
-"""Storage for the progress and the latest output of tasks. Workers report both as part of their exchanges."""
+"""Stores the progress and the latest output that workers report for running tasks."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class LogRow(NumberedRow):
 
 
 class LogRepository(Repository):
-    """Stores one row of limited size for each task that has reported progress or output."""
+    """Stores the progress and the latest output of tasks, in one row per task."""
 
     def add(self, reports: Sequence[tuple[TaskRow, Log]]) -> None:
-        """Append reports to the logs of locked, running tasks. Output that an attempt reports twice is stored once."""
+        """Store newly reported progress and output for locked, running tasks. Resent output is not stored twice."""
         logs = self.tables.logs
         is_reported = is_among(logs.c.number, "numbers", is_one=len(reports) == 1)
         numbers = among_parameter("numbers", [row.number for row, _ in reports])

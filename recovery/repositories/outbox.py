@@ -1,4 +1,4 @@
-"""`OutboxRepository`, the public API for claiming, settling and reading replies. The module `replies` implements it."""
+"""The public API for claiming replies, recording their delivery, and listing them."""
 
 from __future__ import annotations
 

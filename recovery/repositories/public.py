@@ -1,4 +1,4 @@
-"""The base class of the five public repositories, and the code that runs each of their calls in a new `Unit`."""
+"""The base class of the five public repositories, and helpers that run their methods in a transaction."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ _checked_locations: Final[WeakKeyDictionary[sa.Dialect, set[tuple[str, str]]]] =
 
 
 class Units:
-    """Runs functions that take a `Unit`, either in a new transaction or in a savepoint of the caller's transaction.
+    """Runs database operations, each in a new transaction or in a savepoint of the application's transaction.
 
-    Keyword options are passed on to `runner`.
+    An operation is a function that takes a `Unit`, the object that holds the connection and the settings.
     """
 
     def __init__(self, runner: Savepoints | Transactions, settings: Settings, groups: Groups | None = None) -> None:
@@ -51,13 +51,13 @@ class Units:
         return Unit(connection, self.settings)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
-        """Run the batch function `work` for a single item, and return that item's result.
+        """Write a single item by using a batch function, and return that item's result.
 
-        If group commit is enabled, concurrent calls with the same function share one transaction. Pass `searches=False`
-        if the function needs no index lookups. In a caller's transaction, this saves the two statements that configure
-        the query planner.
+        If group commit is enabled, items from concurrent threads share one transaction.
         """
         if self._groups is None:
+            # `searches=False` means that the function needs no index lookups. In a caller's transaction, this saves the
+            # two statements that configure the query planner.
             return self.write(lambda unit: work(unit, [item]), by_index=searches)[0]
         if work not in self._groups:
             self._groups.setdefault(work, GroupCommit(_write_one, _write_many))
@@ -66,11 +66,10 @@ class Units:
 
 
 class _CheckedUnits(Units):
-    """A `Units` that also verifies the schema revision, once per engine and search path.
+    """Runs database operations, and checks the schema revision the first time that a database is used."""
 
-    The check runs as part of the first operation instead of before it. On SQLite, a transaction that reads before it
-    writes cannot wait for the write lock.
-    """
+    # The check runs as part of the first operation instead of before it. On SQLite, a transaction that reads before it
+    # writes cannot wait for the write lock.
 
     runner: Savepoints
 
@@ -91,11 +90,9 @@ def _write_one(call: _Call[T, R]) -> R:
 
 
 def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
-    """Run a group of calls as one batch in a single transaction.
-
-    The first call's settings are used for all. The settings differ only in the principal, which was already applied
-    when the items were validated.
-    """
+    """Run several concurrent write operations as one batch, in a single transaction."""
+    # Use the first call's settings for all. They differ only in the principal, which was already applied when the items
+    # were validated.
     (units, work, _) = calls[0]
     items = [item for _, _, item in calls]
     return units.write(lambda unit: work(unit, items), repeatable=True, row_lock_seconds=ROW_LOCK_SECONDS)
@@ -104,15 +101,15 @@ def _write_many(calls: Sequence[_Call[T, R]]) -> Sequence[R]:
 class PublicRepository:
     """Base class for repositories that run in your transaction.
 
-    As with `Queue.on`, each call runs in a savepoint and never commits.
+    Each method runs in a savepoint and never commits.
     """
 
     _queue_units: Units | None = None
 
     def __init__(self, connection: Bind, settings: Settings | None = None) -> None:
-        """Use a Connection, Session or scoped_session. Each call joins its current transaction, or begins one.
+        """Create a repository on a SQLAlchemy Connection, Session or scoped_session.
 
-        To share a queue's settings, pass `queue.settings`.
+        Each method joins the current transaction, or begins one. To share a queue's settings, pass `queue.settings`.
         """
         if not isinstance(settings, Settings | None):
             raise Misconfigured("settings must be a Settings, such as Settings(principal=...) or queue.settings.")
@@ -131,10 +128,7 @@ class PublicRepository:
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
-    """Create a public repository that runs its calls through `units` instead of on a connection of its own.
-
-    Queues and receivers use this to run repository methods in their own transactions.
-    """
+    """Create a public repository that runs in the transactions of a queue or receiver, not on your connection."""
     repository = kind.__new__(kind)
     repository.settings = units.settings
     repository._queue_units = units

@@ -26,7 +26,7 @@ class ReadinessRepository(Repository):
     """Polls for ready tasks and replies. All queries use an index, so they stay fast with a large backlog."""
 
     def of_queues(self, queues: Collection[str]) -> dict[str, Readiness]:
-        """Report for each queue whether it has a claimable task that the queue's limits allow to start."""
+        """Report for each queue whether a task can be claimed now, taking the queue's limits into account."""
         return {name: self._of_queue(name) for name in queues}
 
     def _of_queue(self, name: str) -> Readiness:
@@ -48,7 +48,7 @@ class ReadinessRepository(Repository):
         }
 
     def of_tasks(self, task_ids: Collection[str]) -> dict[str, Readiness]:
-        """Report for each task whether it has ended and has no open retry."""
+        """Report for each task whether it has ended. If the task was retried, its latest retry must have ended too."""
         statement = _ended_tasks(self.tables, is_one=len(task_ids) == 1)
         rows = self.execute(statement, **among_parameter("task_ids", list(task_ids))).all()
         tasks = LookupRepository(self.unit)
@@ -57,11 +57,9 @@ class ReadinessRepository(Repository):
 
 
 def _readiness(row: Any) -> Readiness:
-    """Convert the result row of a polling query into a `Readiness`.
-
-    The query reads the current time last. An item that becomes claimable while the query runs is therefore reported as
-    either ready or upcoming, and is never missed.
-    """
+    """Convert the result of a polling query into two durations: since work became ready, and until more will be."""
+    # The query reads the current time last. An item that becomes claimable while the query runs is therefore reported
+    # as either ready or upcoming, and is never missed.
     next_at, first_at, now = row[:3]
     is_ready = first_at is not None and first_at <= now
     return Readiness(now - first_at if is_ready else None, None if next_at is None else next_at - now)
@@ -70,7 +68,7 @@ def _readiness(row: Any) -> Readiness:
 def _next_and_first(
     table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
 ) -> list[sa.ScalarSelect[float]]:
-    """Build two subqueries over the pending rows: the earliest future `available_at`, and the earliest overall."""
+    """Build two subqueries over pending tasks or replies: the next future start time, and the earliest of all."""
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
     first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]
@@ -78,11 +76,9 @@ def _next_and_first(
 
 @cache
 def _pending_tasks(tables: Tables) -> sa.Executable:
-    """Build the polling query for the pending tasks in the queue `:name`.
-
-    Each priority is looked up separately, because the index is ordered by time only within a priority.
-    """
+    """Build the polling query that reports when a queue's pending tasks become claimable."""
     tasks = tables.tasks
+    # Look up each priority separately, because the index is ordered by time only within a priority.
     numbers = (sa.select(sa.literal_column(str(n), sa.Integer).label("priority")) for n in range(PRIORITY_MAX + 1))
     priorities = sa.union_all(*numbers).subquery("priorities")
     times = _next_and_first(

@@ -34,10 +34,12 @@ class ReceiptRepository(PublicRepository):
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
         """Store a reply, and call `apply(connection, reply_id, payload)`. If `apply` raises, nothing is stored.
 
-        `apply` must write through its connection argument, and must not commit. A duplicate returns
-        `duplicate=True` without calling it. To use your session instead, omit `apply`, act on the reply yourself unless
-        it is a duplicate, and commit both together. Raises PayloadCollision if the id is already stored with a
-        different payload.
+        The callback `apply` must write through its connection argument, and must not commit. For a duplicate reply, it
+        is not called, and the result has `duplicate=True`.
+
+        To use your own session instead, omit `apply`. Then act on the reply unless it is a duplicate, and commit.
+
+        Raises PayloadCollision if the id is already stored with a different payload.
         """
         apply = _wrap_schema_errors(apply)
         return self._units.write(
@@ -54,10 +56,10 @@ class ReceiptRepository(PublicRepository):
 
 
 class EffectRepository(Repository):
-    """Stores receipts, and applies the effect of each reply once."""
+    """Stores a receipt for each incoming reply, so that the application processes each reply only once."""
 
     def accept(self, reply_id: str, payload: str, apply: Apply | None = None) -> Receipt:
-        """Store the receipt of a reply, and apply its effect. For a duplicate, do nothing."""
+        """Store the receipt of a reply, and run the application's callback for it. For a duplicate, do nothing."""
         checked_text(reply_id, "reply_id")
         _check_payload(payload)
         receipts = self.tables.receipts
@@ -106,16 +108,13 @@ def _check_payload(payload: object) -> None:
 
 
 def check_apply(apply: object) -> None:
-    """Raise Misconfigured unless `apply` is a synchronous callable or None."""
+    """Raise Misconfigured unless the callback for replies is a synchronous function or None."""
     if apply is not None and (not callable(apply) or inspect.iscoroutinefunction(apply)):
         raise Misconfigured("apply must be a plain function. It runs on the connection of the receipt.")
 
 
 def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
-    """Wrap the `apply` callback so that a missing table or column is reported as an error in the callback.
-
-    Otherwise the error would be mistaken for a missing library table, which `recovery migrate` creates.
-    """
+    """Wrap the application's reply callback, so that a missing table or column is blamed on the callback."""
     check_apply(apply)
     if apply is None:
         return None
@@ -124,6 +123,7 @@ def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
         try:
             return apply(connection, reply_id, payload)
         except sa.exc.DBAPIError as error:
+            # Otherwise the error would be mistaken for a missing library table, which `recovery migrate` creates.
             if isinstance(backends.translate(backends.backend_of(connection), error, "work"), SchemaMismatch):
                 raise SchemaMismatch("`apply` uses a table or column that does not exist. Create it.") from error
             raise

@@ -1,4 +1,4 @@
-"""The outbox table, which stores each ended task's result and the reply that dispatchers claim and deliver."""
+"""Reads and writes the outbox table, which stores the results of ended tasks and the replies to be delivered."""
 
 from __future__ import annotations
 
@@ -43,23 +43,26 @@ MESSAGE_COLUMNS: Final = ("task_id", "sender", "message_id", "parent", "root")
 
 
 class ReplyContentRow(MessageRow):
-    """The columns needed to build a reply's payload. `status` is the state of the reply's task."""
+    """The columns needed to build the payload of a reply."""
 
     parent: int | None
     root: int | None
+    # The state of the reply's task.
     status: str
     result: str
     recipient: str
 
 
 class ClaimableReplyRow(PositionedRow, ReplyContentRow):
-    """A reply that was locked in order to be claimed. For bookmarks, all replies share one queue and priority."""
+    """A reply that was locked in order to be claimed."""
+
+    # For bookmarks, all replies share one queue and priority.
 
 
 class StoredReplyRow(ReplyContentRow):
-    """A reply with all of its columns.
+    """A row of the outbox table, with all of its columns.
 
-    A row in the state `kept` only stores a task's result. It has no recipient, and is never shown as a reply.
+    If a task has no reply recipient, its row has the state `kept` and only stores the task's result.
     """
 
     state: str
@@ -89,7 +92,7 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
     @staticmethod
     def table_in(tables: Tables) -> sa.Table:
-        """Return the table whose rows are delivered."""
+        """Return the table that holds the items to deliver. For replies, this is the outbox."""
         return tables.outbox
 
     def topic_of(self, row: ReplyRow) -> str:
@@ -97,7 +100,7 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
 
 class DeliveryRepository(Repository):
-    """Renews, settles and replays deliveries. `leases` determines whether it works on replies or question notices."""
+    """Renews, completes and replays the deliveries of replies and of question notifications."""
 
     def __init__(self, leases: ReplyLeases) -> None:
         super().__init__(leases.unit)
@@ -140,14 +143,14 @@ class DeliveryRepository(Repository):
         return self._end_attempt(row, max(after_backoff, row.now + delay), text)
 
     def update_overdue(self, rows: Sequence[ReplyRow]) -> None:
-        """End the attempts of locked rows whose lease has expired."""
+        """Treat locked deliveries whose lease has expired as failed attempts."""
         for row in rows:
             self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED, Kind.LEASE_EXPIRED)
 
     def _end_attempt(self, row: ReplyRow, available_at: float, error: str, kind: Kind = Kind.FAILED) -> str:
-        """End a failed delivery attempt, and either schedule a retry or mark the row as dead (clause 7.10).
+        """Record a failed delivery attempt, and either schedule another or give up (clause 7.10).
 
-        Return the new state.
+        Return the new state: `pending` or `dead`.
         """
         failing_since = row.claimed_at if row.failing_since is None else row.failing_since
         assert failing_since is not None  # The row is claimed.
@@ -162,7 +165,10 @@ class DeliveryRepository(Repository):
         return state
 
     def revive(self, row: ReplyRow, by: str | None, why: str | None) -> None:
-        """Make a locked, dead reply or notice pending again, and reset its attempt count."""
+        """Schedule a dead (undeliverable) reply or notification for delivery again, with a fresh set of attempts.
+
+        Its row must be locked.
+        """
         journal = JournalEntryRepository(self.unit)
         journal.add(self.leases.subject, [row], row.last_error or "", ended_at=row.ended_at)
         journal.add_action(REPLAY, row, by, why)
@@ -177,7 +183,7 @@ class DeliveryRepository(Repository):
 
 
 class ReplyRepository(Repository):
-    """Stores, claims and reads replies. See `OutboxRepository` for the documentation of the public behaviour."""
+    """Stores, claims and reads replies. This is the implementation behind the public `OutboxRepository`."""
 
     subject = REPLY
 
@@ -188,14 +194,13 @@ class ReplyRepository(Repository):
 
     @property
     def deliveries(self) -> DeliveryRepository:
-        """The repository that renews and settles claimed replies."""
+        """The repository that renews the leases of claimed replies and stores their delivery outcomes."""
         return DeliveryRepository(self.leases)
 
     def add(self, ended: Iterable[tuple[int, str | None, str]], now: float, change: Change | None = None) -> None:
-        """Store the results of tasks that are ending, given as `(number, recipient, result JSON)` tuples.
+        """Store the results of tasks in the outbox, given as `(number, recipient, result JSON)` tuples.
 
-        `change` is the update that ends the tasks, and is applied together with the insert. Omit it if the caller
-        writes the task rows itself.
+        The optional `change` is an update to the tasks table that is executed together with the insert.
         """
         rows = [
             {
@@ -215,7 +220,7 @@ class ReplyRepository(Repository):
             self.unit.announce(topics.OUTBOX)
 
     def claim(self, owner: str, recipients: Sequence[str] | None = None) -> Delivery | None:
-        """Claim the reply that has waited longest, optionally only among the replies to `recipients`."""
+        """Claim the reply that has waited longest, optionally only for the given recipients."""
         return next(iter(self.claim_batch(owner, 1, recipients)), None)
 
     def claim_batch(self, owner: str, limit: int, recipients: Sequence[str] | None = None) -> list[Delivery]:
@@ -246,7 +251,7 @@ class ReplyRepository(Repository):
         return sorted(rows, key=lambda row: (row.available_at, row.number))[:limit]
 
     def has_open(self, recipients: Sequence[str] | None) -> bool:
-        """Return whether any reply to `recipients` is pending or being delivered. None means all recipients."""
+        """Return whether any reply is pending or being delivered, optionally only for the given recipients."""
         names = None if recipients is None else checked_names(recipients, "recipients")
         any_open = _any_open(self.table, for_recipient=names is not None)
         return any(
@@ -254,29 +259,28 @@ class ReplyRepository(Repository):
         )
 
     def _payload(self, row: ReplyContentRow) -> str:
-        """Build the payload of a reply.
-
-        The reply to a retry includes the original task's id, because that is the id that the sender has. The reply to a
-        child task includes the id of the chain's root task.
-        """
+        """Build the JSON payload of a reply."""
+        # The reply to a retry includes the original task's id, because that is the id that the sender has.
         first = task_id(row.sender, own_message_id(row.message_id)) if retried_task_id(row.message_id) else None
         root = None
+        # The reply to a child task includes the id of the chain's root task.
         if row.parent is not None:
             inbox = self.tables.inbox
             root = self.connection.execute(sa.select(inbox.c.task_id).where(inbox.c.number == row.root)).scalar()
         return reply_payload(row.task_id, row.status, row.result, retry_of=first, root=root)
 
     def recipients(self) -> list[str]:
-        """Return the recipients that have a reply ready for delivery. This takes one index lookup per recipient."""
+        """Return the recipients that have a reply ready for delivery."""
         names = []
         last = ""
+        # This takes one index lookup per recipient.
         while row := self.execute(_next_recipient(self.table), last=last).first():
             last = row.recipient
             names += [last] if row.is_ready else []
         return names
 
     def lock(self, task_ids: Iterable[str]) -> None:
-        """Lock the replies of these tasks in one statement, so that batches in different orders cannot deadlock."""
+        """Lock the replies of these tasks in a fixed order, so that concurrent batches cannot deadlock."""
         self.leases.lock(task_ids)
 
     def overdue_ids(self) -> Sequence[str]:
@@ -284,13 +288,13 @@ class ReplyRepository(Repository):
         return self.leases.overdue_ids()
 
     def update_if_overdue(self, task_id: str) -> bool:
-        """End the delivery attempt for a task's reply if its lease has expired, and return whether it had."""
+        """End the delivery attempt for a task's reply if its lease has expired. Return True if it was ended."""
         rows = [row for row in self.leases.lock([task_id]).values() if row.is_overdue()]
         self.deliveries.update_overdue(rows)
         return bool(rows)
 
     def replay(self, reply_id: str, by: str | None, why: str | None) -> None:
-        """Make a dead reply pending again, and reset its attempt count."""
+        """Schedule a dead (undeliverable) reply for delivery again, with a fresh set of attempts."""
         task_id = str(reply_id).removeprefix(REPLY_PREFIX)
         row = self.leases.lock_one(task_id)
         if row is None:
@@ -359,17 +363,14 @@ class ReplyRepository(Repository):
 
 
 def _recipient_parameters(names: Sequence[str] | None) -> list[dict[str, str]]:
-    """Return one set of query parameters per recipient, or a single empty set if `names` is None (all recipients)."""
+    """Return one dict of query parameters per recipient. For None (all recipients), return one empty dict."""
     return [{}] if names is None else [{"recipient": name} for name in names]
 
 
 def pending_index_terms(
     outbox: sa.Table, *, for_recipient: bool
 ) -> tuple[list[sa.ColumnElement[bool]], list[sa.Column[Any]]]:
-    """Return the WHERE conditions and ORDER BY columns for reading pending replies through an index.
-
-    With `for_recipient`, the conditions select only the replies to `:recipient`.
-    """
+    """Return the WHERE conditions and ORDER BY columns that let a query for pending replies use an index."""
     if for_recipient:
         is_wanted = is_same(outbox.c.recipient, sa.bindparam("recipient", type_=sa.Text))
         return [is_wanted], [outbox.c.recipient, outbox.c.available_at]
@@ -395,9 +396,9 @@ def _claimable(tables: Tables, dialect: str, *, for_recipient: bool, has_bookmar
 
 @cache
 def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
-    """Build the query for the next recipient after `:last` that has a pending reply.
+    """Build the query that finds the next recipient with a pending reply, in order of name.
 
-    The column `is_ready` is true if one of that recipient's replies can be delivered now.
+    The query also reports whether that recipient has a reply that can be delivered now.
     """
     later = outbox.c.recipient > sa.bindparam("last", type_=sa.Text)
     rows = sa.select(outbox.c.recipient, (outbox.c.available_at <= NOW_ONCE).label("is_ready"))
@@ -406,12 +407,10 @@ def _next_recipient(outbox: sa.Table) -> sa.Select[Any]:
 
 @cache
 def _any_open(outbox: sa.Table, *, for_recipient: bool) -> sa.Select[Any]:
-    """Build the query for the number of any reply that is pending or being delivered, or NULL if there is none.
-
-    The indexes are read backwards, because dead rows accumulate at their start.
-    """
+    """Build a query that finds one reply that is pending or being delivered. It returns NULL if there is none."""
     wanted, order = pending_index_terms(outbox, for_recipient=for_recipient)
     rows = sa.select(outbox.c.number).where(*wanted)
+    # Read the indexes backwards, because dead rows accumulate at their start.
     pending = first_by(rows.where(in_state(outbox, states.PENDING)), *(column.desc() for column in order))
     sending = first_by(rows.where(in_state(outbox, states.SENDING)), outbox.c.lease_until.desc())
     return sa.select(sa.func.coalesce(pending.scalar_subquery(), sending.scalar_subquery()))

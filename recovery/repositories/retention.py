@@ -25,7 +25,7 @@ RECEIPTS_MAX: Final = 1_000
 
 
 class ChainRow(NumberedRow):
-    """The columns that determine whether a task in a chain can be deleted."""
+    """The columns that determine whether a task is old enough to be deleted."""
 
     task_id: str
     state: str
@@ -34,7 +34,7 @@ class ChainRow(NumberedRow):
 
 
 class ReceivedRow(ChainRow):
-    """A task read by the purge scan, which looks for the roots of chains that are old enough to delete."""
+    """A task that was read while scanning for old tasks to delete."""
 
     root: int | None
     received_at: float
@@ -42,11 +42,9 @@ class ReceivedRow(ChainRow):
 
 
 class PurgeResult(NamedTuple):
-    """The result of one purge transaction.
+    """The result of deleting one batch of old tasks."""
 
-    `after` is the task number after which the next transaction continues, or None if the purge is complete.
-    """
-
+    # The task number after which the next transaction continues, or None if the purge is complete.
     after: int | None
     deleted: int = 0
     late_seconds: float = 0.0
@@ -59,10 +57,9 @@ class RetentionRepository(Repository):
     """Deletes old receipts, and old tasks together with all of their related rows."""
 
     def delete_after(self, number: int) -> PurgeResult:
-        """Delete up to 1,000 old tasks that were received after the task with this number.
+        """Delete up to 1,000 old tasks, scanning from just after the given task number.
 
-        A root task is deleted together with its descendants and retries. If the chain does not fit into one batch, the
-        root is deleted last.
+        A root task is deleted together with its descendants and retries.
         """
         if JournalEntryRepository(self.unit).was_upgraded_within(self.settings.retention_seconds):
             return PurgeResult(None)
@@ -81,6 +78,7 @@ class RetentionRepository(Repository):
         for root in roots:
             chain = self._old_chain(root, until) if root.number in with_chain else [root]
             free_count = DELETED_MAX - len(rows)
+            # If the chain does not fit into this batch, its root is deleted last, in a later batch.
             rows += chain[::-1][:free_count]
             if len(chain) > free_count:
                 after = root.number - 1
@@ -92,7 +90,7 @@ class RetentionRepository(Repository):
         return PurgeResult(after, deleted, late_seconds, has_rival=deleted < len(rows))
 
     def delete_early(self, after: Position) -> tuple[int, Position | None]:
-        """Delete the next batch of tasks whose `keep` has expired.
+        """Delete the next batch of tasks whose `keep` period has expired.
 
         Return how many tasks were deleted, and the cursor for the next batch (None after the last batch).
         """
@@ -112,7 +110,7 @@ class RetentionRepository(Repository):
         return set(self.execute(_roots_among(self.tables.inbox, is_one=len(roots) == 1), **numbers).scalars())
 
     def _old_chain(self, first: ChainRow, until: float) -> list[ChainRow]:
-        """Return all tasks in a root's chain if all of them ended by the time `until`, and otherwise an empty list."""
+        """Return a root task and all its descendants if they all ended by the cutoff time, or else an empty list."""
         chain = [first, *self.fetch(ChainRow, _chain(self.tables), root=first.number)]
         retryable = [row.task_id for row in chain[1:] if row.state != states.DONE]
         # The lock prevents new retries. Read the chain again to see any that were created before it.
@@ -121,14 +119,12 @@ class RetentionRepository(Repository):
         return chain if all(row.ended_at is not None and row.ended_at <= until for row in chain) else []
 
     def _delete(self, rows: Sequence[ChainRow | EarlyDeletionRow]) -> int:
-        """Delete tasks with their messages, replies and other related rows, and return how many were deleted.
-
-        The initial fence for new tasks is raised to the highest deleted fence, so that fences are never reused.
-        """
+        """Delete tasks with their messages, replies and other related rows, and return how many were deleted."""
         is_one = len(rows) == 1
         numbers = among_parameter("numbers", [row.number for row in rows])
         outbox = self.tables.outbox
         fences = sa.select(sa.func.max(outbox.c.fence)).where(is_among(outbox.c.number, "numbers", is_one=is_one))
+        # Raise the initial fence for new tasks to the highest deleted fence, so that fences are never reused.
         self.raise_first_fence(max(self.execute(fences, **numbers).scalar() or 0, *(row.fence for row in rows)))
         details = (
             self.tables.journal,
@@ -146,7 +142,7 @@ class RetentionRepository(Repository):
         return self.execute(_delete(self.tables.inbox, is_one=is_one), **numbers).rowcount
 
     def raise_first_fence(self, fence: int, subject: str = DATABASE) -> None:
-        """Ensure that claims on tasks created from now on get fencing tokens greater than `fence`."""
+        """Ensure that tasks created from now on get fencing tokens greater than the given value."""
         journal = self.tables.journal
         if fence <= self.execute(sa.select(first_fence(journal))).scalar_one():
             return
@@ -160,9 +156,9 @@ class RetentionRepository(Repository):
         self.execute(sa.delete(journal).where(*of_deletions, is_lower))
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
-        """Delete up to 1,000 receipts with ids after `reply_id` that are older than twice the retention period.
+        """Delete up to 1,000 receipts that are older than twice the retention period.
 
-        Return the last deleted id, or None if there was nothing to delete.
+        The scan starts after the given reply id. Return the last deleted id, or None if there was nothing to delete.
         """
         if JournalEntryRepository(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
             return None
@@ -177,7 +173,7 @@ class RetentionRepository(Repository):
         return str(ids[-1])
 
     def end_claims(self) -> None:
-        """Invalidate all claims and deliveries issued so far, as is needed after a restore (clause 8.11)."""
+        """Invalidate all claims on tasks and replies, after the database was restored from a backup (clause 8.11)."""
         now: float = self.execute(sa.select(NOW)).scalar_one()
         # Fences issued after the backup are unknown. The time in milliseconds exceeds all of them, because no task is
         # claimed 1,000 times a second.
@@ -200,7 +196,7 @@ class RetentionRepository(Repository):
 
 @cache
 def _tasks_after(tables: Tables) -> sa.Select[Any]:
-    """Build the query for the next `:limit` tasks after the number `:after`, in order of receipt."""
+    """Build the query for the next page of tasks after a given task number, oldest first."""
     tasks = tables.tasks
     inbox = tables.inbox
     columns = (tasks.c.number, tasks.c.state, tasks.c.received_at, tasks.c.ended_at, tasks.c.fence)
@@ -212,7 +208,7 @@ def _tasks_after(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _chain(tables: Tables) -> sa.Select[Any]:
-    """Build the query for all descendants and retries in the chain whose root is `:root`."""
+    """Build the query for all descendants and retries of a root task."""
     tasks = tables.tasks
     inbox = tables.inbox
     rows = sa.select(tasks.c.number, tasks.c.state, tasks.c.ended_at, tasks.c.fence, inbox.c.task_id)

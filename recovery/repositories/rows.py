@@ -1,4 +1,4 @@
-"""Typed classes for query results, with the rules that depend on only a single row.
+"""Typed classes for the rows that queries return.
 
 Each class declares the columns that code may rely on. `Repository.fetch` checks that the query returns them.
 """
@@ -24,20 +24,20 @@ class Row:
 
 @cache
 def row_maker(row_type: type[Row], columns: tuple[str, ...]) -> Callable[[Iterable[Any]], Any]:
-    """Return a factory that builds a `row_type` instance from the values of `columns`.
+    """Return a function that converts raw database rows into instances of the given row class.
 
-    The rows are named tuples, whose attribute access is faster than that of SQLAlchemy's rows. Raises TypeError if
-    `columns` lacks a column that `row_type` declares.
+    Raises TypeError if the query lacks a column that the class declares.
     """
     declared = {name for base in row_type.__mro__ for name in inspect.get_annotations(base)}
     if missing := declared.difference(columns):
         raise TypeError(f"The query lacks these columns of {row_type.__name__}: {', '.join(sorted(missing))}")
+    # Attribute access is faster on named tuples than on SQLAlchemy's rows.
     fields = namedtuple("fields", map(str.__str__, columns))  # type: ignore[misc]
     return partial(tuple.__new__, type(row_type.__name__, (fields, row_type), {}))
 
 
 class NumberedRow(Row):
-    """A row that is identified by `number`, the internal id that a message shares with its task and reply."""
+    """A row with a `number` column. This internal id is the same for a message, its task and its reply."""
 
     number: int
 
@@ -60,7 +60,7 @@ class ClaimableRow(NumberedRow):
 
 
 class LeaseRow(NumberedRow):
-    """The state and claim columns of a task or reply. If the row was locked, `now` was read after locking."""
+    """The columns that describe the state of a task or reply, and its latest claim."""
 
     state: str
     fence: int
@@ -70,14 +70,15 @@ class LeaseRow(NumberedRow):
     lease_until: float | None
     ended_at: float | None
     last_error: str | None
+    # If the row was locked, this time was read after locking.
     now: float
 
     def has_lease_expired(self) -> bool:
-        """Return whether the row is claimed and its lease has expired. Only claimed rows have a lease."""
+        """Return whether the task or reply is claimed and its lease has expired."""
         return self.lease_until is not None and self.lease_until <= self.now
 
     def is_late(self) -> bool:
-        """Return whether the row is open and its deadline has passed. Only tasks have a deadline."""
+        """Return whether this is an open task whose deadline has passed. Always False for a reply."""
         return False
 
     def is_overdue(self) -> bool:
@@ -97,14 +98,15 @@ class TaskRow(LeaseRow):
     key: str | None
 
     def ends_if_overdue(self) -> bool:
-        """Return whether the task, if overdue, must end because its deadline has passed or it has no attempts left."""
+        """Return whether an overdue task must end, because its deadline has passed or it has no attempts left."""
         return self.is_late() or self.attempts >= self.max_attempts
 
     def is_late(self) -> bool:
         return self.state in states.TASK_OPEN and self.deadline <= self.now
 
     def is_last_attempt(self, claim: Claim) -> bool:
-        """Return whether `claim` belongs to the task's most recent attempt, even if that attempt was later resumed."""
+        """Return whether the given claim belongs to the task's most recent attempt."""
+        # Resuming a claim increments the fence, so one attempt can span several fences.
         return self.owner == claim.owner and self.fence - self.resumes <= claim.fence <= self.fence
 
 
@@ -119,7 +121,7 @@ class NamedTaskRow(IdentifiedTaskRow, MessageRow):
 
 
 class StoredTaskRow(NamedTaskRow):
-    """A complete task, including its message and its result. The query that reads this row never locks it."""
+    """A complete task, including its message and its result. It is always read without a lock."""
 
     payload: str
     hops: int
@@ -144,7 +146,7 @@ class StoredTaskRow(NamedTaskRow):
 
 
 class ReplyRow(LeaseRow):
-    """The columns that determine which state changes are allowed for a reply or a question's notice."""
+    """The columns that determine which state changes are allowed for a reply or a question notification."""
 
     failing_since: float | None
 

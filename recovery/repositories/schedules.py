@@ -1,7 +1,6 @@
-"""Stores and fires schedules.
+"""Stores schedules, and sends their tasks when they are due. This is called firing a schedule.
 
-Firing a schedule locks its row, stores the new task, and advances the schedule to its next run time, all in one
-transaction.
+One transaction locks the schedule, stores the new task, and sets the next run time.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ KEPT_COLUMNS: Final = ("paused", "last_at", "last_task_id")
 
 
 class ScheduleTimeRow(Row):
-    """A schedule's next run time, and the error from its last attempt to fire, if any."""
+    """A schedule's next run time, and the error (if any) from the last attempt to send its task."""
 
     name: str
     cron: str
@@ -73,13 +72,13 @@ class ScheduleRow(ScheduleTimeRow):
 
 
 class ScheduleRepository(Repository):
-    """Adds, changes and fires schedules."""
+    """Adds and changes schedules, and sends their tasks when they are due."""
 
     def add(self, definition: dict[str, Any], *, replaces: bool) -> Schedule:
-        """Store a schedule. With `replaces`, a different schedule with the same name is overwritten.
+        """Store a schedule. Pass `replaces=True` to overwrite a different schedule with the same name.
 
-        A replaced schedule keeps its pause and its history. It also keeps its next run time, unless the expression or
-        the time zone changed.
+        An overwritten schedule keeps its history, and stays paused if it was paused. Its next run time changes only if
+        the cron expression or the time zone changed.
         """
         table = self.tables.schedules
         name = definition["name"]
@@ -104,9 +103,9 @@ class ScheduleRepository(Repository):
         return [_schedule(row, self._question(row)) for row in rows]
 
     def blocked_by_overlap(self, skips_min: int) -> list[Schedule]:
-        """Return the schedules that have skipped at least `skips_min` runs because their last task is still open.
+        """Return the schedules that keep skipping runs because their previous task is still open.
 
-        The skipped runs must span at least `SKIPPING_SECONDS_MIN`.
+        A schedule must have skipped at least the given number of runs, over at least two minutes.
         """
         table = self.tables.schedules
         candidates = (
@@ -122,7 +121,7 @@ class ScheduleRepository(Repository):
         return blocked_by_overlap
 
     def ahead(self, now: float) -> list[ScheduleRow]:
-        """Return the schedules that would miss runs because the clock was set back after their next run was planned."""
+        """Return the schedules whose next run time is too far in the future, because the clock was set back."""
         table = self.tables.schedules
         later = select_schedules(table).where(_next_at(table) > now, table.c.paused.is_(None)).order_by(table.c.name)
         return [row for row in self.fetch(ScheduleRow, later) if _is_ahead(row, now)]
@@ -133,7 +132,7 @@ class ScheduleRepository(Repository):
         return self.set(name, {"paused": text})
 
     def unpause(self, name: str) -> bool:
-        """Resume a schedule from its first run time after now. Return False if it does not exist."""
+        """Resume a paused schedule, without making up for missed runs. Return False if it does not exist."""
         row = self.lock(name)
         now = self.now()
         if row is not None and (row.paused is not None or _is_ahead(row, now)):
@@ -160,20 +159,18 @@ class ScheduleRepository(Repository):
         return [row for row in self.upcoming(now) if row.next_at <= now]
 
     def upcoming(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the unpaused schedules that are due, plus all unpaused interval schedules.
-
-        Intervals are always included because, unlike cron schedules, they can become due in the middle of a minute.
-        """
+        """Return the unpaused schedules that are due now or that run at a fixed interval."""
         table = self.tables.schedules
         rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
+        # Always include intervals: unlike cron schedules, they can become due in the middle of a minute.
         is_upcoming = (table.c.next_at <= now) | (table.c.next_at == NEVER)
         return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 
     def fire(self, name: str) -> Ack | None:
-        """Send or skip the task for a schedule's most recent due run, and record any earlier due runs as missed.
+        """Send a schedule's task if it is due, and advance the schedule to its next run time.
 
-        Return the acknowledgement, or None if no task was sent, for example because another process fired the schedule
-        first.
+        If several runs are due, only the latest can be sent, and the others are recorded as missed. Return the
+        acknowledgement, or None if no task was sent.
         """
         row = self.lock(name)
         now = self.now()
@@ -195,7 +192,7 @@ class ScheduleRepository(Repository):
         return ack
 
     def record_error(self, name: str, next_at: float, error: str) -> None:
-        """Store the error that kept the run at `next_at` from firing, unless another process has fired it since."""
+        """Store the error that kept a schedule from sending its task, unless the schedule has advanced since then."""
         table = self.tables.schedules
         self.execute(sa.update(table).where(self._is_named(name), _next_at(table) == next_at).values(error=error))
 
@@ -243,7 +240,7 @@ class ScheduleRepository(Repository):
 
 
 def time_columns(expression: str, next_at: float) -> dict[str, Any]:
-    """Return the column values that store a schedule's next run time. They differ for cron and interval schedules."""
+    """Return the column values that store the next run time of a cron or interval schedule."""
     return {"next_at": NEVER, "interval_next_at": next_at} if is_interval(expression) else {"next_at": next_at}
 
 
@@ -261,7 +258,7 @@ def _next_at(table: sa.Table) -> sa.Label[float]:
 
 
 def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a schedule's name has the prefix used for schedules declared with `cron=`."""
+    """Build the SQL condition that a schedule's name marks it as declared by a task function with `cron=`."""
     return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
 
 
@@ -278,10 +275,8 @@ def _is_ahead(row: ScheduleRow, now: float) -> bool:
 
 
 def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
-    """Return the column values that remove future times from a schedule's history.
-
-    Such times exist after the clock was set back. A starting worker would otherwise plan the next run after them.
-    """
+    """Return the column values that remove future times from a schedule's history after the clock was set back."""
+    # If those times stayed, a starting worker would plan the next run after them.
     columns: dict[str, Any] = {"skips": json.dumps([astuple(skip) for skip in _skips(row) if skip.last_at <= now])}
     if row.last_at is not None and row.last_at > now:
         columns["last_at"] = now

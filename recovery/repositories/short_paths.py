@@ -1,8 +1,9 @@
-"""Short paths: PostgreSQL optimizations that run a typical send, claim, finish or exchange as a single statement.
+"""Fast paths for PostgreSQL that run common operations, such as send, claim and finish, as one SQL statement.
 
-A short path may decline any task. The general repository code then handles that task in the same transaction. The
-conditions here may therefore be stricter than the general rules, but must never be weaker. Only the `send` statement
-can wait for a row lock.
+The code calls them short paths. If a short path cannot handle a task, the general code handles it in the same
+transaction. A short path may therefore check stricter conditions than the general code, but never weaker ones.
+
+Only the statement that sends a message can wait for a row lock.
 """
 
 from __future__ import annotations
@@ -35,38 +36,36 @@ ZERO: Final[sa.ColumnElement[int]] = sa.literal_column("0")
 
 
 class Completion(NamedTuple):
-    """A task to finish on the short path: its claim, and its result as canonical JSON.
+    """A claim and its JSON result, for finishing the task with a single SQL statement.
 
-    The claim must satisfy `may_end`. `number` is the task's row number, if known.
+    Check the claim with `may_end()` first.
     """
 
     claim: Claim
     result: str
+    # The task's row number, if known.
     number: int | None = None
 
 
 class SentRow(NumberedRow):
-    """The result of the `send` statement: the new message's number, the time, and whether its task was created."""
+    """The result of inserting a message: its row number, the time, and whether its task was created too."""
 
     now: float
     has_task: bool
 
 
 class ClaimedRow(SearchRow):
-    """A result row of the claim statement.
+    """A row returned by the SQL statement that finds and claims tasks in one go."""
 
-    `lease_until` is set if the matching tasks were claimed. `written` is the number of rows that the statement wrote.
-    """
-
+    # Set only if the matching tasks were claimed.
     lease_until: float | None
+    # The number of rows that the statement wrote.
     written: int
 
 
 def may_end(claim: Claim) -> bool:
-    """Return whether it is worth trying to finish this claim on the short path.
-
-    The claim's key and message id are used only as hints. The statement checks the stored task itself.
-    """
+    """Return whether a claimed task looks simple enough to be finished with a single SQL statement."""
+    # The claim's key and message id are only hints. The statement checks the stored task itself.
     if claim.key is not None or type(claim.message_id) is not str or claim.message_id.startswith(CALL_PREFIX):
         return False
     is_fence = type(claim.fence) is int and 0 <= claim.fence <= FENCE_MAX
@@ -74,32 +73,33 @@ def may_end(claim: Claim) -> bool:
 
 
 def have_distinct_tasks(claims: Iterable[Claim]) -> bool:
-    """Return whether all claims are for different tasks. Updates to the same task must be applied in order."""
+    """Return whether all claims are for different tasks, so that they can be processed in any order."""
     task_ids = [str(claim.task_id) for claim in claims]
     return len(set(task_ids)) == len(task_ids)
 
 
 class ShortPaths(Repository):
-    """Executes the short-path statements. `finish` and `claim` require a unit whose `has_short_paths` is true."""
+    """Sends, claims and finishes tasks with a single SQL statement each, as an optimization for PostgreSQL.
+
+    Check `unit.has_short_paths` before you call `finish()` or `claim()`.
+    """
 
     def may_send(self, message: NewMessage) -> bool:
-        """Return whether a message can be stored with the short-path `send`.
-
-        This applies to an ordinary message, whose task starts as pending unless it has missed its deadline. In a
-        caller's transaction, the message must also have a random id. Any other id needs a lookup, for which the query
-        planner is not configured there.
-        """
+        """Return whether a message is simple enough to be stored with a single SQL statement."""
+        # In a caller's transaction, the message must have a random id. Any other id needs a lookup, for which the query
+        # planner is not configured there.
         if not (self.unit.has_short_paths or (message.has_random_id and allows_short_paths(self.backend))):
             return False
+        # Accept only an ordinary message, whose task starts as pending unless it has missed its deadline.
         is_alone = message.key is None and message.parent is None and message.caller is None
         is_work = message.result is None and message.max_attempts != QUESTION_ATTEMPTS
         return is_alone and is_work and message.hops < self.settings.max_hops
 
     def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
-        """Store a message and its task in one statement. Return None if the message is a duplicate.
+        """Store a message and its task in one SQL statement. Return None if the message is a duplicate.
 
-        `inbox` and `task` contain the column values. If `has_task` is false in the result, for example because the
-        deadline has passed, the caller must create the task.
+        In rare cases, such as a missed deadline, only the message is stored. The result then has `has_task=False`, and
+        the caller must create the task.
         """
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
@@ -115,20 +115,21 @@ class ShortPaths(Repository):
         return row
 
     def finish_for_caller(self, end: Completion) -> bool:
-        """Try to finish a task on the short path inside a caller's transaction. The claim must satisfy `may_end`.
+        """Try to finish a task with a single SQL statement, inside the application's own transaction.
 
-        Return False, without changing anything, if the task needs the general code path.
+        Check the claim with `may_end()` first. If one statement is not enough, change nothing and return False.
         """
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
 
     def finish(self, ends: Sequence[Completion], former_settings: Mapping[str, str] | None = None) -> Collection[str]:
-        """Mark the tasks that qualify for the short path as done, and return their ids.
+        """Try to mark the given tasks as done with one SQL statement. Return the ids of those that were marked.
 
-        Each item of `ends` must be for a different task. Locked tasks are skipped. The statement also restores the
-        planner settings in `former_settings`, which is safe because the server has already planned it by then.
+        No task may be listed twice. Tasks that another transaction has locked are skipped.
         """
         by_number = all(end.number is not None for end in ends)
+        # The statement also restores the planner settings in `former_settings`. This is safe because the server has
+        # already planned it by then.
         settings = former_settings or {}
         statement = _finish(self.tables, tuple(settings), by_number=by_number)
         values = {"now": self.host_time(), "ends": _serialize_ends(ends), **settings}
@@ -141,11 +142,12 @@ class ShortPaths(Repository):
         return {ends[place - 1].claim.task_id for place in places}
 
     def claim(self, owner: str, search: Search, ends: Sequence[Completion] = ()) -> SearchResult | None:
-        """Run the first query of a search, and claim the matching tasks in the same statement if possible.
+        """Find claimable tasks and, if possible, claim them in the same SQL statement.
 
-        The tasks are not claimed if one of them has a budget, or if the search needs another query. The statement also
-        finishes the tasks in `ends`. If it cannot finish all of them, it changes nothing and this method returns None.
+        Optionally, the statement also finishes a list of earlier tasks. If any of those cannot be finished, nothing is
+        changed and the result is None.
         """
+        # The tasks are only locked, not claimed, if one of them has a budget or if the search needs another query.
         statement = claim_statement(self.tables, search.form(), has_ends=bool(ends))
         values = search.parameters() | ({"ends": _serialize_ends(ends), "count": len(ends)} if ends else {})
         if not (rows := self.fetch(ClaimedRow, statement, **values, by=owner, seconds=self.settings.lease_seconds)):
@@ -158,10 +160,8 @@ class ShortPaths(Repository):
 
 
 def _serialize_ends(ends: Sequence[Completion]) -> str:
-    """Serialize `ends` as tab-separated lines for the parameter `:ends`.
-
-    Using JSON instead would take a tenth of the time of a worker with 500 slots.
-    """
+    """Serialize finished tasks and their results as tab-separated lines, to be passed as one bind parameter."""
+    # With JSON instead, a worker with 500 slots would spend a tenth of its time here.
     text = "\n".join(
         [f"{number}\t{claim.task_id}\t{claim.owner}\t{claim.fence}\t{result}" for claim, result, number in ends]
     )
@@ -188,14 +188,7 @@ def _count(rows: sa.CTE) -> sa.ScalarSelect[int]:
 def _send(
     tables: Tables, inbox_names: Sequence[str], task_names: Sequence[str], *, may_be_purged: bool, has_keep: bool
 ) -> sa.Executable:
-    """Build the statement that inserts a message and its task.
-
-    It computes the same times as `NewMessage.times`. The clock is read after any wait for a concurrent sender of the
-    same message.
-
-    If a purge has just deleted a message with the same id, the statement's snapshot still contains that message and an
-    outdated initial fence. In that case, the task is not inserted, and a later statement must create it.
-    """
+    """Build the single SQL statement that inserts a message and its task."""
 
     def parameters(table: sa.Table, names: Sequence[str]) -> dict[str, Any]:
         return {name: sa.bindparam(f"new_{name}", type_=table.c[name].type) for name in names}
@@ -205,12 +198,16 @@ def _send(
 
     message = parameters(tables.inbox, inbox_names)
     insert = postgresql.insert(tables.inbox).values(message).on_conflict_do_nothing(index_elements=["task_id"])
+    # The clock is read after any wait for a concurrent sender of the same message.
     new = insert.returning(tables.inbox.c.number, NOW.label("now")).cte("message")
+    # These are the same times that `NewMessage.times` computes.
     available_at = sa.func.greatest(new.c.now + seconds("delay"), seconds("run_at"), type_=sa.Double)
     deadline = sa.func.coalesce(seconds("until"), available_at + seconds("expires_in"))
     values = parameters(tables.tasks, task_names) | {"number": new.c.number, "state": _text(states.PENDING)}
     values |= {"received_at": new.c.now, "available_at": available_at, "deadline": deadline}
     in_time = sa.select(*values.values()).where(deadline > available_at)
+    # If a purge has just deleted a message with the same id, the statement's snapshot still contains that message and
+    # an outdated initial fence. The task is then not inserted, and a later statement must create it.
     if may_be_purged:
         old = tables.inbox.alias("old")
         purged = sa.select(old.c.number).where(old.c.task_id == message["task_id"]).scalar_subquery()
@@ -226,7 +223,10 @@ def _send(
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
-    """Build a CTE that locks the tasks in `:ends` that have a valid claim (clause 4.1), no key and no caller."""
+    """Build a CTE that locks the tasks to be finished, provided that their claims are valid (clause 4.1).
+
+    Tasks with a key and child tasks of workflows are left out.
+    """
     inbox = tables.inbox
     task = tables.tasks.alias("e")
     split = sa.func.string_to_table(sa.bindparam("ends", type_=sa.Text), sa.literal_column("chr(10)"))
@@ -255,10 +255,8 @@ def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool
 
 
 def _clock() -> sa.ScalarSelect[float]:
-    """Build a subquery that reads the current time once.
-
-    Call this only once per statement and reuse the result, because a statement cannot have two CTEs with the same name.
-    """
+    """Build a subquery that reads the current time. Build only one per SQL statement, and reuse it."""
+    # A statement cannot have two CTEs with the same name.
     return _value(sa.select(NOW.label("now")).cte("clock").prefix_with("MATERIALIZED").c.now)
 
 
@@ -291,10 +289,10 @@ def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) ->
 
 @cache
 def claim_statement(tables: Tables, form: QueryVariant, *, has_ends: bool) -> sa.Executable:
-    """Build the statement that searches for claimable tasks and claims them.
+    """Build the single SQL statement that finds claimable tasks and claims them.
 
-    With `has_ends`, it also finishes the `:count` tasks in `:ends`, and does nothing at all unless it can finish every
-    one. The search always returns at least one row, so an empty result means that nothing was changed.
+    With `has_ends=True`, it also finishes a list of tasks. If any of those cannot be finished, it changes nothing and
+    returns no rows. Otherwise it always returns at least one row.
     """
     tasks = tables.tasks
     search: Any = claimable_tasks(tables, "postgresql", form)

@@ -32,14 +32,11 @@ class Unit:
         """The numbers of tasks that acquired their key in this transaction. Rows read earlier show them as blocked."""
 
     def preferring_indexes(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes the query planner prefer indexes.
-
-        Use it around a lookup in a transaction that may have been started without `by_index`.
-        """
+        """Return a context manager that makes the query planner prefer indexes, unless it already does."""
         begin = self.connection.get_execution_options().get(BEGIN_OPTION)
         return self.backend.own_settings(self.connection, Caller(), by_index=begin is None or not begin.by_index)
 
     def announce(self, topic: str) -> None:
-        """Notify the watchers of a topic once this transaction commits."""
+        """Wake the threads that are waiting on a topic, such as a queue, once this transaction commits."""
         if self.settings.clock is None:
             topics.add_changed(self.connection, topic)

@@ -18,7 +18,7 @@ from recovery.storage.clock import NOW
 
 
 class RateRow(Row):
-    """The state of a leaky bucket: its level in messages, and the time at which that was last updated."""
+    """The stored usage of a rate limit: how many messages count against it, and when that was last updated."""
 
     rate_used: float | None
     rate_used_at: float | None
@@ -28,9 +28,10 @@ class RateRepository(Repository):
     """Enforces rate limits on the rows of any table that has the columns `rate_used` and `rate_used_at`."""
 
     def use(self, table: sa.Table, condition: sa.ColumnElement[bool], rate: str, count: int) -> None:
-        """Count `count` messages against the rate limit of the row that `condition` selects.
+        """Count new messages against the rate limit of one token or webhook.
 
-        Raises RateLimited if the sender has to wait, and InvalidEnvelope if `count` alone exceeds the limit.
+        Raises RateLimited if the sender has to wait. Raises InvalidEnvelope if the batch alone is larger than the
+        limit.
         """
         allowed, seconds = parse_rate(rate)
         if count > allowed:

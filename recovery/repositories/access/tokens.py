@@ -76,10 +76,8 @@ class TokenRepository(Repository):
         return token
 
     def _check_name_is_free(self, name: str) -> None:
-        """Raise InvalidEnvelope if a webhook already has this name.
-
-        A token with the same name could read the webhook's tasks, and use up the message ids of its deliveries.
-        """
+        """Raise InvalidEnvelope if a webhook already has the name of the new token."""
+        # A token with the same name could read the webhook's tasks, and use up the message ids of its deliveries.
         self.backend.lock_principals(self.connection)
         webhook_name = self.tables.webhooks.c.name
         if self.execute(sa.select(webhook_name).where(webhook_name == name)).first():
@@ -109,7 +107,7 @@ class TokenRepository(Repository):
         return [_access(row) for row in self.fetch(TokenRow, valid)]
 
     def revoke(self, name: str) -> int:
-        """Delete all tokens whose name or id equals `name`, and return how many were deleted."""
+        """Delete all tokens with the given name or id, and return how many were deleted."""
         tokens = self.tables.tokens
         has_id = sa.func.substr(tokens.c.token_hash, 1, ID_CHARACTERS) == checked_text(name, "name")
         return self.execute(sa.delete(tokens).where((tokens.c.name == name) | has_id)).rowcount

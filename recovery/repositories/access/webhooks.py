@@ -66,10 +66,9 @@ class SecretWebhookRow(WebhookRow):
 
 
 class WebhookRepository(Repository):
-    """Manages webhooks and their deliveries.
+    """Manages webhooks, and stores the deliveries (incoming HTTP requests) that they receive."""
 
-    Every method that stores a delivery or a refusal locks the webhook's row first.
-    """
+    # Every method that stores a delivery or a refusal locks the webhook's row first.
 
     def create(self, webhook: Webhook, *, replaces: bool) -> Webhook:
         """Store a webhook, and return it with its secret."""
@@ -95,27 +94,25 @@ class WebhookRepository(Repository):
         return None if row is None else _webhook(row, secret=row.secret)
 
     def all(self) -> list[Webhook]:
-        """Return all webhooks sorted by name, with their recent refusals but without their secrets."""
+        """Return all webhooks, sorted by name. Each includes its recently refused deliveries, but not its secret."""
         webhooks = self.tables.webhooks
         refusals = self.refusals()
         rows = self.fetch(WebhookRow, sa.select(webhooks.c.name, webhooks.c.options).order_by(webhooks.c.name))
         return [_webhook(row, refused=tuple(refusals.get(row.name, ()))) for row in rows]
 
     def remove(self, name: str) -> bool:
-        """Delete a webhook and its recorded refusals. Return whether the webhook existed."""
+        """Delete a webhook and its record of refused deliveries. Return whether the webhook existed."""
         existed = self._lock(checked_text(name, "name"))
         for table in (self.tables.webhooks, self.tables.webhook_refusals):
             self.execute(sa.delete(table).where(table.c.name == name))
         return existed
 
     def receive(self, webhook: Webhook, event: Event) -> Ack:
-        """Store a webhook delivery as a task or an event.
-
-        Duplicates do not count against the rate limit, so that replayed deliveries cannot exhaust it.
-        """
+        """Store an incoming webhook delivery as a task or an event."""
         if not self._lock(webhook.name):
             raise Unauthorized("This webhook was removed.")
         digest = content_hash(f"{webhook.name}/{event.digest}")
+        # Duplicates do not count against the rate limit, so that replayed deliveries cannot exhaust it.
         if (first := self._id_by_digest(digest)) is None:
             ack = self._store_task(webhook, event, digest) if webhook.emit is None else self._emit(webhook, event)
         else:
@@ -145,17 +142,14 @@ class WebhookRepository(Repository):
         return ack
 
     def _emit(self, webhook: Webhook, event: Event) -> Ack:
-        """Store a webhook delivery as an event.
-
-        If an event with the same name exists, the delivery counts as a duplicate even if its content differs. Refusing
-        it would only make the sender retry it.
-        """
+        """Store an incoming webhook delivery as an event, or report a duplicate if the event already exists."""
         assert webhook.emit is not None
         name = text_key_of(webhook.emit, event.body, "emit")
         message = event_message(name, payload_of(webhook, event), webhook.to, webhook.name, self.settings)
         try:
             ack = EventRepository(self.unit).emit(message)
         except PayloadCollision:
+            # The delivery is a duplicate even if its content differs. Refusing it would only make the sender retry it.
             return Ack(STORED, message.task_id, duplicate=True)
         if not ack.duplicate:
             self._use_rate(webhook)  # If the rate limit is exceeded, the event is rolled back.
@@ -174,7 +168,7 @@ class WebhookRepository(Repository):
         self.replace_row(self.tables.webhook_digests, "number", row)
 
     def _id_by_digest(self, digest: str) -> str | None:
-        """Return the id of the task or event that was stored for the delivery with this digest, or None."""
+        """Look up a webhook delivery by its hash. Return the id of the task or event that it created, or None."""
         digests = self.tables.webhook_digests
         inbox = self.tables.inbox
         stored = sa.select(inbox.c.task_id).join(digests, digests.c.task_id == inbox.c.task_id)
@@ -187,10 +181,9 @@ class WebhookRepository(Repository):
         return task is not None or self._id_by_digest(_emitter_digest(name, delivery_id)) is not None
 
     def note_refusal(self, name: str, delivery_id: str, reason: str, *, unless_stored: bool, share: float = 1) -> None:
-        """Record that a correctly signed delivery was refused.
+        """Record that a correctly signed webhook delivery was refused, unless too many refusals are already stored.
 
-        Nothing is recorded if the webhook already has `share * REFUSALS_MAX` refusals or, with `unless_stored`, if the
-        delivery was stored earlier.
+        Pass `unless_stored=True` to record nothing for a delivery that was accepted earlier.
         """
         refusals = self.tables.webhook_refusals
         delivery_id = safe_text(delivery_id, KEY_BYTES_MAX)
@@ -198,15 +191,17 @@ class WebhookRepository(Repository):
             return
         is_own = refusals.c.name == name
         self.execute(sa.delete(refusals).where(is_own, ~self._is_recent() | (refusals.c.delivery_id == delivery_id)))
+        # `share` is the fraction of `REFUSALS_MAX` that this kind of refusal may fill.
         if self.execute(sa.select(sa.func.count()).where(is_own)).scalar_one() < share * REFUSALS_MAX:
             row = {"name": name, "delivery_id": delivery_id, "reason": safe_text(reason), "refused_at": NOW}
             self.execute(sa.insert(refusals).values(row))
 
     def note_possible_replay(self, name: str, delivery_id: str, reason: str) -> None:
-        """Record the refusal of a delivery that may be a replay, unless it was already stored or recorded as refused.
+        """Record that a webhook delivery was refused and may be a replay.
 
-        A replay must not change an existing record or extend its lifetime.
+        Nothing is recorded if the same delivery was already accepted or refused.
         """
+        # A replay must not change an existing record or extend its lifetime.
         refusals = self.tables.webhook_refusals
         is_delivery = (refusals.c.name == name) & (refusals.c.delivery_id == safe_text(delivery_id, KEY_BYTES_MAX))
         if (
@@ -233,10 +228,8 @@ class WebhookRepository(Repository):
 
 
 def _emitter_digest(name: str, delivery_id: str) -> str:
-    """Return the digest that records that a delivery was stored as an event.
-
-    It is needed because an event's id, unlike a task's, is not derived from the delivery id.
-    """
+    """Return the lookup hash that links a webhook delivery's id to the event that the delivery created."""
+    # A task needs no such hash, because its id is derived from the delivery id.
     return content_hash(f"{name}/emitted/{delivery_id}")
 
 

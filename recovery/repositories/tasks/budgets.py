@@ -1,7 +1,7 @@
-"""Record the costs of runs, and check them against their request's budget (section 16 of the contract).
+"""Record what tasks cost, and check those costs against a budget (section 16 of the contract).
 
-The budget is stored on the request's first task. Costs have their own table, so that reporting a cost does not lock a
-task.
+A budget covers a request, which is a root task and all its descendants. It is stored on the root task. Costs have their
+own table, so that reporting a cost does not lock a task.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from recovery.storage.schema import Tables
 
 
 class RequestRow(NumberedRow):
-    """A task's number, with the root task number and the budget of the request that it belongs to."""
+    """A task's number, together with the number and the cost budget of its root task."""
 
     root: int
     budget_usd: float | None
 
 
 class BudgetRepository(Repository):
-    """Stores and sums costs. Requests are identified by `root`, the number of their first task."""
+    """Stores the costs of tasks, and sums them for each request (a root task and its descendants)."""
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:
-        """Store the costs of runs, even if their claims are no longer valid.
+        """Store the costs that workers reported for running tasks, even if their claims are no longer valid.
 
-        This is idempotent. If a run is reported more than once, the highest cost is kept.
+        If the same execution of a task is reported more than once, the highest cost is kept.
         """
         table = self.tables.costs
         insert = self.backend.insert_new(self.tables.costs, "root", "run")
@@ -49,12 +49,12 @@ class BudgetRepository(Repository):
                 )
 
     def requests_of(self, numbers: Sequence[int]) -> list[RequestRow]:
-        """Return the request's root and budget for each of the given task numbers."""
+        """For each given task, return the number and the cost budget of its root task."""
         requests = _requests(self.tables, is_one=len(numbers) == 1)
         return self.fetch(RequestRow, requests, **among_parameter("numbers", numbers))
 
     def of_requests(self, budgets: Mapping[int, float | None]) -> dict[int, RequestCost]:
-        """Return the total cost of each request. `budgets` maps each request's root to its budget."""
+        """Return the total cost of each given root task, including the costs of its descendants."""
         if not budgets:
             return {}
         sums = self.execute(_sums(self.tables, is_one=len(budgets) == 1), **among_parameter("roots", list(budgets)))
@@ -62,11 +62,11 @@ class BudgetRepository(Repository):
         return {root: RequestCost(*costs.get(root, (None, 0)), budget_usd) for root, budget_usd in budgets.items()}
 
     def spent_reasons(self, budgets: Mapping[int, float | None]) -> dict[int, str]:
-        """Return a failure reason for each request that has spent its budget, keyed by the request's root."""
+        """Return a failure message for each given root task whose cost budget is spent, keyed by task number."""
         return {root: cost.spent_reason() for root, cost in self.of_requests(budgets).items() if cost.is_spent}
 
     def set_budget(self, roots: Sequence[int], budget_usd: float) -> None:
-        """Replace the budget of the given requests."""
+        """Set a new cost budget on the given root tasks."""
         tasks = self.tables.tasks
         for root in sorted(set(roots), reverse=True):  # Use the same lock order as for callers.
             self.execute(sa.update(tasks).where(tasks.c.number == root).values(budget_usd=budget_usd))
@@ -78,18 +78,22 @@ def rounded(usd: float | None) -> float | None:
 
 
 def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
-    """Return a column with the budget of a task's request, for use in a query on the inbox table.
+    """Build an SQL column with the cost budget that applies to a task, which is the budget of its root task.
 
-    `own` is the task's own budget column, which is used if the task is the root of its request.
+    Use it in a query on the inbox table.
     """
     root = tables.inbox.c.root
     first = tables.tasks.alias("first_task")
     of_root = sa.select(first.c.budget_usd).where(first.c.number == root).scalar_subquery()
+    # `own` is the task's own budget column, which is used if the task is itself the root.
     return sa.case((root.is_(None), own), else_=of_root).label("budget_usd")
 
 
 def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
-    """Return columns with a task's total cost and its number of runs of unknown cost, for a query on the inbox."""
+    """Build two SQL columns: a task's total cost, and how many times it ran at an unknown cost.
+
+    Use them in a query on the inbox table.
+    """
     costs = tables.costs
     inbox = tables.inbox
     is_same_task = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)
@@ -112,10 +116,7 @@ def _requests(tables: Tables, *, is_one: bool) -> sa.Select[Any]:
 
 @cache
 def _claimed_task(tables: Tables) -> sa.Select[Any]:
-    """Select the task `:task_id`, but only if `:owner` has claimed it at some point.
-
-    The owner is checked because a client could forge a claim for somebody else's task.
-    """
+    """Build the query that finds a task by id, but only if the given worker has claimed it at some point."""
     inbox = tables.inbox
     tasks = tables.tasks
     journal = tables.journal
@@ -124,6 +125,7 @@ def _claimed_task(tables: Tables) -> sa.Select[Any]:
     is_owners_claim = (journal.c.number == inbox.c.number, journal.c.subject == TASK, journal.c.owner == owner)
     earlier = sa.select(journal.c.owner).where(*is_owners_claim).limit(1).scalar_subquery()
     task = sa.select(inbox.c.number, sa.func.coalesce(inbox.c.root, inbox.c.number).label("root"))
+    # Check the owner, because a client could forge a claim for somebody else's task.
     return task.where(inbox.c.task_id == sa.bindparam("task_id"), (last == owner) | earlier.is_not(None))
 
 

@@ -1,7 +1,7 @@
-"""Lock and wake callers, which are tasks that are suspended until their calls end.
+"""Lock and wake workflows that are suspended until their child tasks end.
 
-To avoid deadlocks, tasks are locked in descending order of their numbers. A call has a higher number than its caller,
-so it is locked first.
+In the code, the workflow is the "caller" and its child tasks are its "calls". To avoid deadlocks, tasks are locked in
+descending order of their numbers, so a child task is locked before its workflow.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from recovery.storage.schema import in_state
 
 
 class CallerRepository(Repository):
-    """Wakes suspended callers, and finds the inconsistent callers and calls that the sweep repairs."""
+    """Wakes suspended workflows when their child tasks have ended, and finds workflows that need repair."""
 
     def wake(self, numbers: Collection[int]) -> None:
-        """Set each of the given tasks to pending if it is suspended and has no open calls."""
+        """Make each given workflow pending again if it is suspended and all its child tasks have ended."""
         if suspended := [row.number for row in self.lock_open(numbers)]:
             # Check for open calls in a separate statement, after taking the lock. If two calls end concurrently, the
             # second transaction then sees that the first call has ended.
@@ -34,27 +34,25 @@ class CallerRepository(Repository):
                 self.unit.announce(topics.of_queue(queue))
 
     def wake_deferred(self) -> None:
-        """Wake all callers in `unit.callers_to_wake` in one batch, and clear that set."""
+        """Wake, in one batch, the workflows whose wake-up was postponed earlier in this transaction."""
         self.wake(self.unit.callers_to_wake)
         self.unit.callers_to_wake.clear()
 
     def lock_open(self, numbers: Collection[int]) -> list[TaskRow]:
-        """Lock and return the given tasks, skipping any that have ended.
-
-        Waiting for an ended task could deadlock, because a retry may hold its lock while waiting to lock its calls.
-        """
+        """Lock and return the given tasks, skipping any that have ended."""
         if not numbers:
             return []
+        # Waiting for an ended task could deadlock, because a retry may hold its lock while waiting to lock its calls.
         lock = _lock_open(self.tables.tasks, is_one=len(numbers) == 1)
         return self.fetch(TaskRow, lock, **among_parameter("numbers", list(numbers)))
 
     def open_calls(self, callers: Sequence[int]) -> Sequence[int]:
-        """Return the task numbers of all open calls that the given tasks made."""
+        """Return the numbers of all open child tasks of the given workflows."""
         calls = _open_calls(self.tables.tasks, is_one=len(callers) == 1)
         return self.execute(calls, **among_parameter("numbers", callers)).scalars().all()
 
     def ended_with_open_calls(self) -> Sequence[int]:
-        """Return the numbers of the tasks that have ended, and still have open calls."""
+        """Return the numbers of the workflows that have ended but still have open child tasks."""
         tasks = self.tables.tasks
         caller = self.tables.tasks.alias("caller")
         ended_at = sa.select(caller.c.ended_at).where(caller.c.number == tasks.c.caller).scalar_subquery()
@@ -62,7 +60,7 @@ class CallerRepository(Repository):
         return self.execute(callers).scalars().all()
 
     def suspended_without_calls(self) -> Sequence[int]:
-        """Return the numbers of the suspended tasks that have no open call."""
+        """Return the numbers of the workflows that are still suspended although none of their child tasks is open."""
         tasks = self.tables.tasks
         stuck = sa.select(tasks.c.number).where(in_state(tasks, states.SUSPENDED), _has_no_open_call(tasks))
         return self.execute(stuck).scalars().all()
@@ -73,12 +71,10 @@ def _is_open_call(tasks: sa.FromClause) -> sa.ColumnElement[bool]:
 
 
 def _has_no_open_call(tasks: sa.Table) -> sa.ColumnElement[bool]:
-    """Return a condition that is true if a task has no open calls.
-
-    It avoids NOT EXISTS, which the planner could turn into a join that reads all open calls.
-    """
+    """Build the SQL condition that a workflow has no open child tasks."""
     call = tasks.alias("open_call")
     first = sa.select(call.c.caller).where(_is_open_call(call), call.c.caller == tasks.c.number)
+    # Avoid NOT EXISTS, which the planner could turn into a join that reads all open calls.
     return first.limit(sa.literal_column("1")).scalar_subquery().is_(None)
 
 

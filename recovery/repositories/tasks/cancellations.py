@@ -1,4 +1,4 @@
-"""Cancel a task, its open calls, or all of its descendants."""
+"""Cancel a task, the open child tasks of a workflow, or all descendants of a task."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CALLERS_MAX: Final = 100
 
 
 class DescendantRow(NumberedRow):
-    """A task in a chain, with the columns needed to find the descendants of a task."""
+    """The columns needed to work out which tasks are descendants of a given task."""
 
     parent: int | None
     task_id: str
@@ -32,7 +32,7 @@ class DescendantRow(NumberedRow):
 
 
 def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
-    """Recursively cancel the open calls of tasks that have ended, using one transaction per batch."""
+    """Recursively cancel the open child tasks of workflows that have ended, using one transaction per batch."""
 
     def cancel(unit: Unit) -> list[int]:
         return CancellationRepository(unit).cancel_calls(callers[:CALLERS_MAX], by)
@@ -42,10 +42,10 @@ def cancel_calls(units: Units, callers: Sequence[int], by: str | None) -> None:
 
 
 class CancellationRepository(Repository):
-    """Cancels tasks and their calls.
+    """Cancels tasks, and the child tasks of workflows.
 
-    Each method performs one stage of a cancellation, in its own transaction. The stages are separate because the lock
-    order forbids locking a call after its caller.
+    Run each method in its own transaction. Locking a workflow and then its child tasks in one transaction could
+    deadlock.
     """
 
     def __init__(self, unit: Unit) -> None:
@@ -55,20 +55,26 @@ class CancellationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def cancel_latest(self, task_id: str, by: Actor, why: str | None) -> TaskRow | None:
-        """Cancel a task or its latest retry. Return its row from before the change, or None if none was cancelled."""
+        """Cancel a task, or its latest retry if it was retried.
+
+        Return the task's row as it was before the cancellation, or None if nothing was cancelled.
+        """
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
         rows = list(self.endings.leases.lock_latest([task_id]).values())
         return next(iter(self.endings.cancel_rows(rows, name, why)), None)
 
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
-        """Cancel the open calls of ended tasks. Return the numbers of the calls that were waiting for further calls."""
+        """Cancel the open child tasks of workflows that have ended.
+
+        Return the numbers of the children that were suspended, because their own children must be cancelled next.
+        """
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
         return [row.number for row in rows if row.state == states.SUSPENDED]
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
-        """Cancel a task and its descendants. Return the number cancelled, or None if none of them was open.
+        """Cancel a task and its descendants. Return how many were cancelled, or None if none of them was open.
 
         Call this repeatedly until it returns None, because a running task may send more tasks in the meantime.
         """
@@ -79,7 +85,7 @@ class CancellationRepository(Repository):
         return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
 
     def _open_descendants(self, task_id: str) -> list[int]:
-        """Return the numbers of all open tasks among a task, its earlier and later retries, and their descendants."""
+        """Return the numbers of the open tasks in a task's family: the original, its retries, and their descendants."""
         first = self.lookups.stored(task_id)
         if first is None:
             return []

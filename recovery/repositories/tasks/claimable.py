@@ -1,4 +1,4 @@
-"""The query that finds and locks the next tasks of some queues (clause 3.3 of the contract).
+"""The query that finds and locks the next tasks to claim (clause 3.3 of the contract).
 
 In its plain form, it is:
 
@@ -11,19 +11,19 @@ In its plain form, it is:
     LIMIT :limit
     FOR NO KEY UPDATE SKIP LOCKED
 
-The claim marks these rows as running in the same transaction. Until it commits, other claims skip them; afterwards they
-are no longer pending. SQLite has no row locks and omits the last line: there, a claim holds the only write lock.
+The same transaction then marks these rows as running. Other workers skip them while they are locked, and after the
+commit they are no longer pending. SQLite omits the last line, because it locks the whole database instead of rows.
 
-Several queues are searched without locks. Each row that the search finds is then locked, and its conditions are checked
-again in the locking SELECT. The second check is essential, because another worker may have claimed the row meanwhile.
+With more than one queue, the query first finds candidates without locking them. It then locks each candidate and checks
+its conditions again. The second check is essential, because another worker may have claimed the task meanwhile.
 
 The real query has several additions. Each avoids reading rows that cannot be claimed, or saves a statement:
 
-- The CTE `ready` probes each priority, and only the highest with claimable work is read. This skips delayed tasks.
-- The CTE `queues` drops empty and paused queues. `_merged` merges the rest, so that only claimed tasks get locked.
-- The CTE `checks` stops the search if a queue has limits, or a lease or deadline has passed: see `claims.py`.
-- A bookmark starts the search after PostgreSQL's dead rows: see `bookmarks.py`.
-- A trailing status row, which has no task, reports how to continue the search: see `SearchResult`.
+- The CTE `ready` finds the highest priority with a claimable task. Only that one is read, which skips delayed tasks.
+- The CTE `queues` drops empty and paused queues. The others are merged first, so that no extra tasks get locked.
+- The CTE `checks` stops the query if a queue has limits or a task is overdue. `claims.py` handles those cases.
+- On PostgreSQL, the query can start at a saved position, to skip obsolete index entries: see `bookmarks.py`.
+- If there are too few tasks, an extra last row reports where to look for more: see `SearchResult`.
 """
 
 from __future__ import annotations
@@ -78,23 +78,22 @@ IN_TIME_MAX: Final = 1_000
 
 
 class QueryVariant(NamedTuple):
-    """The options that select a variant of the claim query.
+    """The options that select a variant of the SQL query for claimable tasks."""
 
-    `is_one` means that a single queue is searched. `applies_limits` means that the caller enforces queue limits itself.
-    Without it, the query returns no tasks if any of the queues has limits.
-    """
-
+    # Whether a single queue is searched.
     is_one: bool
     has_bookmark: bool = False
+    # Whether the caller enforces queue limits itself. If not, the query returns no tasks if any queue has limits.
     applies_limits: bool = False
 
 
 class Search(NamedTuple):
-    """The arguments of a search for claimable tasks. `start` contains the bookmark's parameters, if one is used."""
+    """The arguments of the SQL query that finds claimable tasks, such as which queues and how many tasks."""
 
     queues: Sequence[str]
     limit: int
     with_isolated: bool
+    # The bookmark's parameters, if a bookmark is used.
     start: Mapping[str, Any]
     applies_limits: bool = False
 
@@ -102,17 +101,17 @@ class Search(NamedTuple):
         return QueryVariant(len(self.queues) == 1, bool(self.start), self.applies_limits)
 
     def parameters(self) -> dict[str, Any]:
-        """Return the parameters of the search's first statement."""
+        """Return the bind parameters for the SQL query that finds claimable tasks, starting at the highest priority."""
         wanted = {**among_parameter("queues", self.queues), "limit": self.limit, "with_isolated": self.with_isolated}
         return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
 
 class SearchRow(ClaimableTaskRow, PositionedRow):
-    """A task that a search has locked."""
+    """A claimable task that the claim query found and locked."""
 
 
 class QueueRow(Row):
-    """One row of the `queue_summaries` query: whether a queue has available tasks, and whether it has limits."""
+    """A summary of one queue: whether it has a task available now, and whether it has limits."""
 
     queue: str
     has_work: bool
@@ -120,7 +119,7 @@ class QueueRow(Row):
 
 
 class SearchResult(NamedTuple):
-    """The tasks that a search locked and, if there are fewer than its limit, the information needed to continue."""
+    """The tasks that the claim query locked, and hints on where to look for more if it found too few."""
 
     rows: list[SearchRow]
     lease_until: float | None = None
@@ -132,7 +131,8 @@ class SearchResult(NamedTuple):
 
     @classmethod
     def of(cls, rows: list[Any], lease_until: float | None = None) -> SearchResult:
-        """Build a result from the rows of `claimable_tasks`, separating the tasks from the trailing status row."""
+        """Build a `SearchResult` from the rows that the claim query returned."""
+        # If the query found fewer tasks than its limit, its last row is a status row instead of a task.
         if (last := rows[-1]).has_overdue is None:
             return cls(rows, lease_until)
         return cls(rows[:-1], lease_until, last.next_priority, last.has_overdue, last.is_limited)
@@ -140,11 +140,9 @@ class SearchResult(NamedTuple):
 
 @cache
 def claimable_tasks(tables: Tables, dialect: str, form: QueryVariant) -> sa.Executable:
-    """Build the query that locks up to `:limit` claimable tasks in `:queues`.
+    """Build the claim query, which finds and locks the next claimable tasks in the given queues.
 
-    All tasks come from one priority: the highest that has claimable tasks and does not exceed `:priority_max`. If any
-    task is overdue, the query returns no tasks unless `:even_if_overdue` is true. The bookmark's parameters come from
-    `bookmarks.start_of`.
+    Each execution returns tasks of one priority only, starting with the highest.
     """
     # A short alias, because psycopg does not cache the parsing of statements over 4,096 characters.
     tasks: Any = tables.tasks.alias("t")
@@ -152,6 +150,8 @@ def claimable_tasks(tables: Tables, dialect: str, form: QueryVariant) -> sa.Exec
     queues = None if form.is_one else _queues_with_tasks(tables, has_bookmark=has_bookmark)
     queue = sa.bindparam("queues", type_=sa.Text) if queues is None else queues.c.queue
 
+    # The query reads the highest priority that has claimable tasks and does not exceed `:priority_max`. The bookmark's
+    # parameters come from `bookmarks.start_of`.
     priority = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p").c.column1
     has_work = _has_any(_claimable(tasks, queue, priority, has_bookmark=has_bookmark), has_bookmark=has_bookmark)
     wanted = [priority <= sa.bindparam("priority_max", type_=sa.Integer)]
@@ -167,6 +167,7 @@ def claimable_tasks(tables: Tables, dialect: str, form: QueryVariant) -> sa.Exec
     is_limited = sa.false() if form.applies_limits else has_limits(tables, "queues", is_one=form.is_one)
     stops = has_overdue(tasks, states.TASK_ACTIVE, since).label("has_overdue"), is_limited.label("is_limited")
     checks = sa.select(*stops).cte("checks").prefix_with("MATERIALIZED")
+    # Overdue tasks must be handled first. While there are any, return no tasks unless `:even_if_overdue` is true.
     is_current = sa.bindparam("even_if_overdue", type_=sa.Boolean) | ~checks.c.has_overdue
     may_search = sa.select(is_current & ~checks.c.is_limited).correlate(None).scalar_subquery()
     # If the search must stop, the priority is NULL and no task is read. As a condition on the tasks, SQLite would
@@ -194,15 +195,12 @@ def claimable_tasks(tables: Tables, dialect: str, form: QueryVariant) -> sa.Exec
 
 @cache
 def queue_summaries(tables: Tables) -> sa.Executable:
-    """Select one row per queue in `:queues`, showing whether it has a task available now and whether it has limits.
-
-    Each priority is scanned backwards from the current time, because PostgreSQL's dead rows are at the start of the
-    index.
-    """
+    """Build the query that reports whether each given queue has a task available now, and whether it has limits."""
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
     priorities = PRIORITIES.columns(sa.column("column1", sa.Integer)).subquery("p")
     claimable = _claimable(tasks, name, priorities.c.column1, has_bookmark=False)
+    # Scan each priority backwards from the current time, because PostgreSQL's dead rows are at the start of the index.
     newest = claimable.order_by(None).order_by(tasks.c.available_at.desc(), tasks.c.number.desc())
     with_work = sa.select(ONE).where(_has_any(newest, has_bookmark=False)).select_from(priorities)
     has_pending = last_pending(tasks, name).scalar_subquery().is_not(None)
@@ -214,17 +212,14 @@ def queue_summaries(tables: Tables) -> sa.Executable:
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Select a row if more than `IN_TIME_MAX` active tasks are not overdue."""
+    """Build a query that checks whether more than 1,000 pending or running tasks are not yet overdue."""
     tasks = tables.tasks
     return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
 
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Build a fallback claim query that sorts the active tasks that are not overdue, and locks the first `:limit`.
-
-    Unlike `claimable_tasks`, it does not have to scan a backlog of expired tasks.
-    """
+    """Build an alternative claim query for when most tasks have expired. It reads only tasks that are not overdue."""
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)
@@ -237,7 +232,7 @@ def _is_in_time(tasks: sa.Table) -> sa.ColumnElement[bool]:
 
 
 def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_bookmark: bool) -> sa.Select[Any]:
-    """Select the numbers of the pending tasks that are available now in one queue and priority, in claim order."""
+    """Build the query for the tasks that can start now in one queue and priority, in claim order."""
     order = (tasks.c.available_at, tasks.c.number)
     rows = sa.select(tasks.c.number).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
     rows = rows.where(tasks.c.priority == priority, tasks.c.available_at <= NOW_ONCE)
@@ -247,10 +242,8 @@ def _claimable(tasks: Any, queue: Any, priority: sa.ColumnElement[int], *, has_b
 
 
 def _has_any(rows: sa.Select[Any], *, has_bookmark: bool) -> sa.ColumnElement[bool]:
-    """Return a condition that is true if the query finds a row.
-
-    It keeps the query's ORDER BY and adds a LIMIT. With EXISTS instead, PostgreSQL might scan all delayed tasks.
-    """
+    """Build the SQL condition that the given query finds at least one row."""
+    # Keep the query's ORDER BY and add a LIMIT. With EXISTS instead, PostgreSQL might scan all delayed tasks.
     return has_bookmarked_row(rows) if has_bookmark else rows.limit(ONE).scalar_subquery().is_not(None)
 
 
@@ -260,10 +253,8 @@ def _may_run(tasks: Any) -> list[sa.ColumnElement[bool]]:
 
 
 def _is_still_claimable(tasks: Any) -> list[sa.ColumnElement[bool]]:
-    """Return conditions that check whether a task is claimable, for a query that finds tasks by another index.
-
-    The `concat` stops the query planner from choosing the index of claimable tasks.
-    """
+    """Build the SQL conditions that check whether a task that was already found can be claimed now."""
+    # The task is found by another index. `concat` stops the planner from choosing the index of claimable tasks.
     return [tasks.c.state.concat("") == states.PENDING, tasks.c.available_at <= NOW_ONCE, *_may_run(tasks)]
 
 
@@ -282,11 +273,12 @@ def _with_messages(tables: Tables, rows: sa.Select[Any]) -> sa.Select[Any]:
 
 
 def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequence[sa.ColumnElement[Any]]) -> sa.CTE:
-    """Build a recursive CTE that lists the row addresses (`ctid`) of the tasks in all queues, in claim order.
+    """Build a recursive CTE that merges the claimable tasks of several queues into claim order, without locks.
 
-    It begins at `start` and locks nothing. Each iteration merges the next `:limit` tasks of every queue. PostgreSQL
-    runs another iteration only if the outer query needs more rows.
+    The CTE lists the physical address (`ctid`) of each task's row.
     """
+    # Each iteration merges the next `:limit` tasks of every queue, beginning at `start`. PostgreSQL runs another
+    # iteration only if the outer query needs more rows.
     before = (start[0].label("available_at"), (start[1] - ONE).label("number"))
     no_row: sa.Label[Any] = sa.literal_column("NULL::tid").label("ctid")
     line = sa.select(no_row, *before, sa.cast(LIMIT, sa.BigInteger).label("place")).cte("line", recursive=True)
@@ -301,20 +293,18 @@ def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequenc
 
 
 def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
-    """Lock the tasks that the `_merged` CTE lists, one at a time, and stop after `:limit` tasks."""
+    """Build the query that locks candidate tasks one at a time, in claim order, until it has enough."""
     task = sa.select(*_columns(tasks, "postgresql")).where(line.c.ctid == ROW_ADDRESS, *_is_still_claimable(tasks))
     locked = _locked(task).lateral("first")
     return sa.select(locked).join_from(line, locked, sa.true()).limit(LIMIT)
 
 
 def _queues_with_tasks(tables: Tables, *, has_bookmark: bool) -> sa.CTE:
-    """Build a CTE of the queues in `:queues` that have a pending task and are not paused.
-
-    With a bookmark, the check skips PostgreSQL's dead rows.
-    """
+    """Build a CTE that narrows the given queues to those that have a pending task and are not paused."""
     tasks: Any = tables.tasks.alias("t")
     name = queue_names()
     any_task: sa.ColumnElement[Any] = last_pending(tasks, name).scalar_subquery()
+    # Starting at the bookmark skips PostgreSQL's dead rows.
     if has_bookmark:
         behind = _claimable(tasks, name, PRIORITY_MIN, has_bookmark=True).limit(ONE).scalar_subquery()
         is_above = (tasks.c.priority > PRIORITY_MIN, tasks.c.available_at >= ABOVE_SINCE)

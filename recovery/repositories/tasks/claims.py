@@ -56,7 +56,7 @@ QUEUE_FULL: Final = "The queue has as many running tasks as its limit allows. No
 
 
 class ClaimRepository(Repository):
-    """Claims tasks, and renews and resumes claims. See `TaskRepository` for the public behaviour."""
+    """Claims tasks, and renews and resumes claims, on behalf of the public `TaskRepository`."""
 
     subject = TASK
 
@@ -75,14 +75,18 @@ class ClaimRepository(Repository):
     def claim_batch(
         self, owner: str, limit: int, queues: Sequence[str] = DEFAULT_QUEUES, *, with_isolated: bool = True
     ) -> list[Claim]:
-        """Lock the first claimable tasks, and mark them as running. On PostgreSQL, one statement usually does both."""
+        """Lock the next claimable tasks, mark them as running, and return their claims."""
         checked_text(owner, "owner")
         search = self.new_search(queues, limit, with_isolated=with_isolated)
+        # On PostgreSQL, one statement usually does both the locking and the marking.
         result = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
         return self.finish_claim(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
-        """Return the queues that may have a claimable task. Also add the queues that have limits to `self.limited`."""
+        """Return those of the given queues that may have a claimable task.
+
+        As a side effect, any queues with limits are added to `self.limited`.
+        """
         names = [checked_text(queue, "queues") for queue in queues]
         rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
         self.limited.update(row.queue for row in rows if row.is_limited)
@@ -91,13 +95,13 @@ class ClaimRepository(Repository):
     def new_search(
         self, queues: Sequence[str], limit: int, *, with_isolated: bool, applies_limits: bool = False
     ) -> Search:
-        """Validate the arguments of a claim, and return a `Search` that starts at the bookmark, if there is one."""
+        """Validate the arguments for claiming tasks, and bundle them into a `Search` for the claim query."""
         checked_int(limit, "limit", 1, BATCH_MAX)
         queues = checked_names(queues, "queues")
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def finish_claim(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Continue a search from the result of its first statement, claim the locked tasks, and return the claims."""
+        """Complete a claim after its first query: lock more tasks if needed, mark them as running, and return them."""
         while (result := self._lock_more(search, result)).rows:
             if result.lease_until is not None:  # The short path already claimed the tasks.
                 return self._short_path_claims(result.rows, owner, result.lease_until)
@@ -108,10 +112,7 @@ class ClaimRepository(Repository):
         return self._claim_within_limits(owner, search) if result.is_limited else []
 
     def _claim_within_limits(self, owner: str, wanted: Search) -> list[Claim]:
-        """Claim tasks without exceeding the limits of their queues.
-
-        Each limited queue is searched separately, and the other queues together. The results are merged in claim order.
-        """
+        """Claim tasks without exceeding the limits of their queues."""
         limits = self.limits.lock_for_starts(wanted.queues)
         with_isolated = wanted.with_isolated
         self.limited.update(limits)
@@ -123,6 +124,7 @@ class ClaimRepository(Repository):
         }
         if others := tuple(queue for queue in wanted.queues if queue not in limits):
             counts[others] = wanted.limit
+        # Search each limited queue separately and the other queues together, and merge the results in claim order.
         while True:
             searches = (
                 self.new_search(queues, count, with_isolated=with_isolated, applies_limits=True)
@@ -134,15 +136,13 @@ class ClaimRepository(Repository):
                 return claims
 
     def _run(self, search: Search, **changes: Any) -> SearchResult:
-        """Execute the claim query once, locking tasks of a single priority. `changes` overrides its parameters."""
+        """Execute the claim query once, and return the tasks that it locked. Keyword arguments override parameters."""
         statement = claimable_tasks(self.tables, self.connection.dialect.name, search.form())
         return SearchResult.of(self.fetch(SearchRow, statement, **search.parameters() | changes))
 
     def _lock_more(self, search: Search, result: SearchResult) -> SearchResult:
-        """Lock more tasks until the search reaches its limit or there are none left.
-
-        It tries the lower priorities first. If that is not enough, it repeats the search without the bookmark.
-        """
+        """Repeat the claim query until the requested number of tasks is locked, or no claimable task is left."""
+        # Try the lower priorities first. If that is not enough, repeat the search without the bookmark.
         rows = result.rows
         has_updated = False
         while len(rows) < search.limit:
@@ -169,18 +169,17 @@ class ClaimRepository(Repository):
         return SearchResult(rows, result.lease_until)
 
     def _update_overdue(self, rows: Sequence[TaskRow]) -> None:
-        """Update overdue tasks, skipping any that would end but whose key is locked by another transaction.
-
-        A task that gets another attempt keeps its key, so it does not need the key's lock.
-        """
+        """Requeue or end tasks whose lease or deadline has expired."""
         requeued = [row for row in rows if not row.ends_if_overdue()]
         ending = [row for row in rows if row.ends_if_overdue()]
+        # Skip a task that would end if another transaction has locked its key. A task that gets another attempt keeps
+        # its key, so it does not need the key's lock.
         self.endings.update_overdue(requeued + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the first claimable task that must run alone, skipping queues that are at their limit.
+        """Lock the next claimable task that must run alone on its worker. Return a list of at most one row.
 
-        Returns a list with one row, or an empty list.
+        Queues that are at their limit are skipped.
         """
         names = list(checked_names(queues, "queues"))
         while rows := self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=json.dumps(names)):
@@ -190,16 +189,16 @@ class ClaimRepository(Repository):
         return rows
 
     def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim the task that `lock_isolated` locked, if its queue's limits allow it."""
+        """Claim a locked task that must run alone on its worker, if its queue's limits allow it."""
         limits = self.limits.lock_for_starts([rows[0].queue])
         return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
 
     def _claim_locked(
         self, rows: Sequence[ClaimableTaskRow], owner: str, limits: Mapping[str, LimitRow | None] | None = None
     ) -> list[Claim]:
-        """Claim locked tasks, and count them against `limits`, whose rows must also be locked.
+        """Claim locked tasks, and count them against the given queue limits, which must also be locked.
 
-        A task fails instead if its payload cannot be parsed or its budget is spent.
+        A task is marked as failed instead if its payload cannot be parsed or its cost budget is spent.
         """
         if budgets := {row.root or row.number: row.budget_usd for row in rows if row.budget_usd is not None}:
             rows = self._within_budget(rows, budgets)
@@ -219,18 +218,16 @@ class ClaimRepository(Repository):
         return [as_claim(row, owner, until, payloads[row.number]) for row in rows]
 
     def _short_path_claims(self, rows: Sequence[ClaimableTaskRow], owner: str, lease_until: float) -> list[Claim]:
-        """Build the `Claim` objects for tasks that the short path already claimed.
-
-        Raises NeedsLongPath if a payload cannot be parsed, so that the claim is repeated without the short path.
-        """
+        """Build the `Claim` objects for tasks that a single SQL statement has already found and claimed."""
         claims = [as_claim(row, owner, lease_until, decoded(row.payload)) for row in rows]
         if any(claim.payload is UNREADABLE for claim in claims):
+            # Repeat the claim without the short path, so that a task with an unreadable payload is marked as failed.
             raise NeedsLongPath
         self.numbers |= {row.task_id: row.number for row in rows}
         return claims
 
     def _within_budget(self, rows: Sequence[ClaimableTaskRow], budgets: dict[int, float]) -> list[ClaimableTaskRow]:
-        """Fail the tasks whose request has spent its budget, and return the others."""
+        """Mark the tasks whose cost budget is spent as failed, and return the other tasks."""
         reasons = BudgetRepository(self.unit).spent_reasons(budgets)
         spent = {row.task_id: reason for row in rows if (reason := reasons.get(row.root or row.number))}
         locked = self.leases.lock(spent).values()
@@ -252,7 +249,7 @@ class ClaimRepository(Repository):
     def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
         """Renew a claim even if its lease has expired, and return a claim with the next fence.
 
-        Pass `needs_slot=False` to ignore the queue's `running` limit if the same transaction also ends the task.
+        If the same transaction will end the task, pass `needs_slot=False` to ignore the queue's concurrency limit.
         """
         row = checked_resumable(self.leases.lock_one(checked_claim(claim).task_id), claim)
         if needs_slot and not self.limits.try_to_resume(row):

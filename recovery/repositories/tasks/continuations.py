@@ -1,4 +1,4 @@
-"""Store continuations, which are follow-up tasks for the agent that finished an earlier task."""
+"""Store continuations, which are follow-up tasks that resume an AI agent's session after its task is done."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ INHERITED: Final = ("session", "worktree")
 
 
 class ContinuationRepository(Repository):
-    """Stores follow-up tasks for tasks that are done."""
+    """Stores follow-up tasks that continue the work of a successfully finished task."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -37,7 +37,7 @@ class ContinuationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def continue_task(self, task_id: str, message: NewMessage) -> Ack:
-        """Store a message as a child of a task that is done, in the same queue as that task (clause 6.12)."""
+        """Create a follow-up task in the same queue as a successfully finished task, as its child (clause 6.12)."""
         latest = next(iter(self.leases.lock_latest([task_id]).values()), None)
         if latest is None:
             raise NotFound(task_id)
@@ -57,10 +57,11 @@ class ContinuationRepository(Repository):
         return ack
 
     def _first_checkpoint(self, row: StoredTaskRow) -> str:
-        """Return the initial checkpoint for a continuation of `row`: the session, worktree and earlier task ids.
+        """Build the initial checkpoint of a follow-up task.
 
-        These go in the checkpoint because senders cannot write to it. In a payload, a sender could forge them.
+        It contains the agent's session and worktree from the previous task, and the ids of the earlier tasks.
         """
+        # These values go in the checkpoint because senders cannot write to it. In a payload, a sender could forge them.
         checkpoints = self.tables.checkpoints
         text = self.connection.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == row.number)).scalar()
         old = json.loads(text) if text and text.startswith("{") else {}
@@ -78,6 +79,6 @@ def _check_done(row: StoredTaskRow) -> None:
 
 
 def earlier_ids(checkpoint: dict[str, Any]) -> list[str]:
-    """Return the ids of the earlier tasks that are listed in a continuation's checkpoint."""
+    """Return the ids of the earlier tasks that a follow-up task continues, as listed in its checkpoint."""
     ids = checkpoint.get(CONTINUES)
     return [task_id for task_id in ids[-EARLIER_MAX:] if isinstance(task_id, str)] if isinstance(ids, list) else []

@@ -1,7 +1,6 @@
-"""End attempts and tasks.
+"""Store the outcomes of tasks and their attempts: finished, failed, released, cancelled or expired.
 
-`EndingRepository.end` is the common path for ending an open task. A task that is replaced because of `if_open` does not
-go through it.
+Open tasks are ended by `EndingRepository.end`, except when a newer message replaces them through its `if_open` option.
 """
 
 from __future__ import annotations
@@ -49,13 +48,11 @@ class Finished(NamedTuple):
 
 
 class FailedForGood(NamedTuple):
-    """A locked task that failed permanently, with the failure reason.
-
-    If it failed because it was released during its only attempt, `last_error` is the reason for the release.
-    """
+    """A locked task that failed permanently, with the failure reason."""
 
     row: TaskRow
     reason: str
+    # If the task failed because it was released during its only attempt, this is the reason for the release.
     last_error: str | None = None
 
 
@@ -68,10 +65,11 @@ def state_after(end: AttemptEnd) -> str:
 
 
 class EndingRepository(Repository):
-    """Ends tasks and attempts. See `Queue` for the public behaviour.
+    """Finishes, fails, releases, cancels and expires tasks.
 
-    A call must be locked before its caller. If a transaction ends calls in several batches, pass `defer_wakes=True`,
-    and call `CallerRepository.wake_deferred` after the last batch.
+    Ending a child task normally locks and wakes its workflow at once. That can deadlock if the same transaction locks
+    more child tasks afterwards. In that case, pass `defer_wakes=True`, and call `CallerRepository.wake_deferred()` at
+    the end.
     """
 
     def __init__(self, unit: Unit, *, defer_wakes: bool = False) -> None:
@@ -80,10 +78,7 @@ class EndingRepository(Repository):
         self.defer_wakes = defer_wakes
 
     def finish(self, items: Sequence[Finish | Verdict]) -> list[Verdict]:
-        """Mark the tasks of valid claims as done, and return a verdict for each item.
-
-        An item that is already a `Verdict` is returned unchanged.
-        """
+        """Mark claimed tasks as done. Return a `Verdict` for each task, with an error if its claim was invalid."""
         finishes = [item for item in items if not isinstance(item, Verdict)]
         done: Collection[str] = ()
         if self.unit.has_short_paths and have_distinct_tasks(item.claim for item in finishes):
@@ -98,6 +93,7 @@ class EndingRepository(Repository):
         verdicts = []
         for item in items:
             if isinstance(item, Verdict):
+                # The caller already refused this item.
                 verdicts.append(item)
                 continue
             claim, result, then = item
@@ -119,7 +115,7 @@ class EndingRepository(Repository):
         return verdicts
 
     def finish_rows(self, finished: Sequence[Finished], *, are_keys_locked: bool) -> None:
-        """Send the follow-up messages of locked tasks, and mark the tasks as done.
+        """Mark locked tasks as done, and send their follow-up messages.
 
         Pass `are_keys_locked=True` if the keys of these tasks and messages are already locked.
         """
@@ -136,9 +132,9 @@ class EndingRepository(Repository):
         self.end(states.DONE, [(row, result) for row, result, _ in finished])
 
     def end(self, state: str, ended: Sequence[tuple[TaskRow, str]]) -> None:
-        """End locked tasks, each with its result or reason as canonical JSON.
+        """Move locked tasks to a final state, and store each one's result or failure reason, given as JSON.
 
-        This stores their replies, wakes their callers, and passes their keys on.
+        This also creates their replies, wakes the workflows that wait for them, and releases their keys.
         """
         if not ended:
             return
@@ -152,7 +148,7 @@ class EndingRepository(Repository):
             self.pass_keys(keys)
 
     def end_with_reason(self, state: str, rows: Sequence[TaskRow], reason: str) -> str:
-        """End locked tasks in `state`, storing `reason` instead of a result. Return `state`."""
+        """End locked tasks without a result, storing the given state and reason. Return that state."""
         self.end(state, [(row, canonical_json(reason)) for row in rows])
         return state
 
@@ -172,10 +168,9 @@ class EndingRepository(Repository):
     def after_failure(
         self, row: TaskRow, text: str, *, retryable: bool, delay: Duration | None, **values: Any
     ) -> AttemptEnd:
-        """Return the outcome of a failed attempt, for `end_attempts` to store.
+        """Decide whether a task gets another attempt after a failure. Pass the decision to `end_attempts()`.
 
-        The task becomes pending again after `delay` or the backoff. It fails permanently if the failure is not
-        retryable, it has no attempts left, or the next attempt could not start before its deadline.
+        Another attempt requires a retryable failure, an attempt left, and a start time before the deadline.
         """
         available_at = row.now + (
             self.settings.backoff_seconds(row.attempts) if delay is None else checked_delay(delay)
@@ -197,10 +192,10 @@ class EndingRepository(Repository):
         kind: Kind = Kind.RELEASED,
         **values: Any,
     ) -> AttemptEnd:
-        """Return the outcome of releasing a task, for `end_attempts` to store.
+        """Decide what happens to a task that its worker releases. Pass the decision to `end_attempts()`.
 
-        The task becomes pending, and the attempt does not count. A task with `max_attempts=1` fails instead if it
-        already began.
+        Normally the task becomes pending, and the attempt does not count. If it has `max_attempts=1` and has already
+        started, it fails instead.
         """
         available_at = row.now if delay is None else row.now + checked_delay(delay)
         if began and row.max_attempts == 1:
@@ -209,7 +204,7 @@ class EndingRepository(Repository):
         return Requeue(row, available_at, reason, kind, values)
 
     def end_attempts(self, ends: Sequence[AttemptEnd]) -> list[str]:
-        """Store a batch of outcomes from `after_failure` and `after_release`. Return the tasks' new states."""
+        """Requeue or permanently fail tasks after a failed or released attempt. Return their new states."""
         self.leases.requeue_each([end for end in ends if isinstance(end, Requeue)])
         failed = [end for end in ends if isinstance(end, FailedForGood)]
         released = [end for end in failed if end.last_error is not None]
@@ -219,9 +214,10 @@ class EndingRepository(Repository):
         return [state_after(end) for end in ends]
 
     def update_overdue(self, rows: Sequence[TaskRow]) -> None:
-        """Update locked tasks whose lease has expired or whose deadline has passed.
+        """Handle locked tasks whose lease has expired or whose deadline has passed.
 
-        A task past its deadline expires. Any other becomes pending again, or fails if it has no attempts left.
+        A task past its deadline is marked as expired. A task with an expired lease becomes pending again, or fails if
+        it has no attempts left.
         """
         late = [row for row in rows if row.is_late()]
         lost = [row for row in rows if not row.is_late()]
@@ -249,7 +245,7 @@ class EndingRepository(Repository):
         return cancelled
 
     def cancel_calls_of_ended(self, rows: Sequence[TaskRow], by: str | None) -> None:
-        """Cancel locked calls because their caller has ended. Calls that are no longer open are skipped."""
+        """Cancel locked child tasks that are still open, because their workflow has ended."""
         self.cancel_rows(rows, by, states.CALLER_ENDED, Kind.CASCADE)
 
     def pass_keys(self, names: Collection[str]) -> None:
@@ -277,7 +273,7 @@ class EndingRepository(Repository):
         return stored.result == result and self._has_sent(stored, [make_child(message, stored) for message in then])
 
     def _has_sent(self, parent: StoredTaskRow, then: Sequence[NewMessage]) -> bool:
-        """Return whether the follow-up messages that `parent` sent when it finished are exactly those in `then`."""
+        """Return whether a finished task sent exactly the given follow-up messages."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(

@@ -33,20 +33,20 @@ COUNTED_PAGE: Final = 500
 
 
 class ListedRow(StoredTaskRow):
-    """A task in a list. `explicit_cause` is selected only when filtering by cause, and is otherwise None."""
+    """A stored task as returned by the query that lists tasks."""
 
+    # Selected only when filtering by cause, and otherwise None.
     explicit_cause: str | None
 
 
 class ListRepository(Repository):
-    """Lists tasks in order of receipt, a page at a time. The argument `after` is the last task of the previous page.
+    """Lists and counts the tasks that match a filter, a page at a time."""
 
-    When filtering by function, cause or argument, SQL only selects candidates, and Python does the exact match. The
-    database's JSON functions cannot be used, because they fail on a NUL character.
-    """
+    # When filtering by function, cause or argument, SQL only selects candidates, and Python does the exact match. The
+    # database's JSON functions cannot be used, because they fail on a NUL character.
 
     def tasks(self, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> list[Task]:
-        """Return a page of matching tasks. A running task whose lease has expired is reported as pending."""
+        """Return a page of the tasks that match a filter. A running task with an expired lease is shown as pending."""
         cause = (sa.null() if wanted.cause is None else explicit_cause(self.tables)).label("explicit_cause")
         size = max(limit, CANDIDATES_MIN) if wanted.argument or wanted.cause else limit
         tasks: list[Task] = []
@@ -62,7 +62,7 @@ class ListRepository(Repository):
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
-        """Count the tasks that match the filter, stopping at `COUNTED_MAX + 1`."""
+        """Count the tasks that match a filter, stopping at 10,001."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -79,7 +79,7 @@ class ListRepository(Repository):
         return sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1))
 
     def _matching_numbers(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
-        """Yield the numbers of the tasks from the query `numbers` that match the filter's cause and argument."""
+        """Check candidate tasks against a filter's failure cause and argument, and yield the matching task numbers."""
         tasks = self.tables.tasks
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
         payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
@@ -95,9 +95,9 @@ class ListRepository(Repository):
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
-        """Return how many tasks of a page it takes for their payloads and results to add up to `bytes_max`.
+        """Return how many tasks to list on one page, so that the page stops once it reaches a given size in bytes.
 
-        If the whole page is smaller than that, return the number of tasks on it.
+        The size is that of the tasks' payloads and results.
         """
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0
@@ -120,10 +120,11 @@ class ListRepository(Repository):
 
 
 def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool) -> sa.ScalarSelect[Any]:
-    """Select a fallback pagination cursor, based on the time of receipt of the previous page's last task.
+    """Build a subquery that finds where the next page of a task listing starts, using a timestamp.
 
-    This is used if that task has been deleted. Tasks that were received at the same time may be listed again.
+    This is the fallback for when the last task of the previous page has been deleted.
     """
+    # Tasks that were received at the same time as the deleted task may be listed again.
     other = tasks.alias("other")
     at = sa.literal(received_at, sa.Double)
     if newest:
@@ -134,7 +135,7 @@ def _number_by_time(tasks: sa.Table, received_at: float | None, *, newest: bool)
 
 
 def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
-    """Return one criterion of a filter as SQL."""
+    """Convert one field of a task filter into an SQL condition."""
     tasks = tables.tasks
     inbox = tables.inbox
     condition: sa.ColumnElement[bool]
@@ -176,11 +177,9 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
 
 
 def function_name(tables: Tables) -> sa.Label[str | None]:
-    """Select the name of a task's function, or NULL.
-
-    The name is extracted with string functions, because PostgreSQL's JSON functions fail on a NUL character.
-    """
+    """Build an SQL column with the name of a task's function, or NULL if it has none."""
     inbox = tables.inbox.alias("named")
+    # Extract the name with string functions, because PostgreSQL's JSON functions fail on a NUL character.
     return sa.select(_function_in(inbox.c.payload)).where(inbox.c.number == tables.tasks.c.number).label("function")
 
 
@@ -189,13 +188,16 @@ def _function_in(payload: sa.ColumnElement[str]) -> sa.ColumnElement[Any]:
 
 
 def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
-    """Select the reason of a task that has ended without a result, as JSON."""
+    """Build a subquery for the reason why a task ended unsuccessfully, as JSON."""
     outbox = tables.outbox.alias("reasons")
     return sa.select(outbox.c.result).where(outbox.c.number == tables.tasks.c.number).scalar_subquery()
 
 
 def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
-    """Select the failure cause that the worker reported for the last attempt of a pending or failed task, or NULL."""
+    """Build an SQL expression for the failure cause that a worker reported for a task's last attempt.
+
+    It is NULL unless the task is pending or failed.
+    """
     tasks = tables.tasks
     journal = tables.journal.alias("causes")
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == CAUSE, journal.c.attempt == tasks.c.attempts)
@@ -210,7 +212,7 @@ def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
 
 
 def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[Any]:
-    """Select the worker-reported cause and the stored reason of the first failed call in one step of a task."""
+    """Build the query for why a workflow step failed: the cause and reason of its first failed child task."""
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
@@ -223,9 +225,9 @@ def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[An
 
 
 def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.ColumnElement[bool]:
-    """Return an SQL condition that preselects the payloads that may contain the argument `wanted`.
+    """Build an SQL condition that roughly checks whether a payload contains a given argument.
 
-    It is only a substring test, so confirm each match with `has_argument`.
+    It can match too much, so confirm each match with `has_argument()`.
     """
     part = search_substring(wanted)
     contains = [sa.func.replace(payload, part + end, "") != payload for end in ("", '"', ",", "}", "]")]
@@ -233,14 +235,12 @@ def _may_have_argument(payload: sa.ColumnElement[Any], wanted: str) -> sa.Column
 
 
 def _has_in_error(tables: Tables, text: str) -> sa.ColumnElement[bool]:
-    """Return an SQL condition that is true if a task's error (see `error_of`) contains `text`, ignoring case.
-
-    The results of done tasks are never read.
-    """
+    """Build the SQL condition that a task's error message contains the given text, ignoring case."""
     tasks = tables.tasks
     plain, encoded = ("".join(map(_in_any_case, part)) for part in (text, canonical_json(text)[1:-1]))
     return (
         sa.case(
+            # The results of done tasks are never read.
             (tasks.c.state == states.DONE, sa.false()),
             (tasks.c.ended_at.is_(None), tasks.c.last_error.regexp_match(plain)),
             else_=stored_reason(tables).regexp_match(encoded),
@@ -256,10 +256,8 @@ def _matches_cause_and_argument(wanted: TaskFilter, cause: str | None, error: st
 
 
 def _in_any_case(character: str) -> str:
-    """Return a regular expression that matches one character in upper or lower case.
-
-    SQL's `lower` is not suitable: it handles only ASCII on SQLite, and depends on the locale on PostgreSQL.
-    """
+    """Return a regular expression that matches one character in upper or lower case."""
+    # SQL's `lower` is not suitable: it handles only ASCII on SQLite, and depends on the locale on PostgreSQL.
     forms = {character, character.lower(), character.upper(), character.upper().lower()}
     if "Σ" in forms:
         forms.add("ς")  # The form of sigma at the end of a word.
@@ -268,7 +266,7 @@ def _in_any_case(character: str) -> str:
 
 
 def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
-    """Return the SQL condition for filtering tasks by `state`, which may also be `open` or `retrying`.
+    """Build the SQL condition that a task is in the given state. `open` and `retrying` are accepted too.
 
     A running task whose lease has expired counts as pending.
     """

@@ -1,4 +1,4 @@
-"""Lock tasks by id or number, and resume claims. The search for claimable tasks is in `claimable.py`."""
+"""Lock tasks by id or number, and resume their claims."""
 
 from __future__ import annotations
 
@@ -52,25 +52,22 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return self.lock_valid(checked_claim(claim).task_id, claim)
 
     def lock_available(self, task_ids: Sequence[str], numbers: Mapping[str, int]) -> dict[str, IdentifiedTaskRow]:
-        """Lock the given tasks, skipping any that another transaction has locked. Return the rows by task id.
-
-        `numbers` maps task ids to cached row numbers. A task is looked up by id if its number is missing or stale.
-        """
+        """Lock the given tasks, skipping any that another transaction has locked. Return the rows by task id."""
         rows: list[IdentifiedTaskRow] = []
         if wanted := [numbers[task_id] for task_id in task_ids if task_id in numbers]:
             lock = _rows_by_number(self.tables, is_one=len(wanted) == 1)
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("numbers", wanted))
         locked = {row.task_id for row in rows}
+        # `numbers` caches row numbers by task id. Look a task up by id if its number is missing or stale.
         if others := [task_id for task_id in task_ids if task_id not in locked and is_text_key(task_id)]:
             lock = rows_by_id(self.tables, self.table, is_one=len(others) == 1, skip_locked=True, is_named=False)
             rows += self.fetch(IdentifiedTaskRow, lock, **among_parameter("task_ids", others))
         return {row.task_id: row for row in rows}
 
     def lock_latest(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock the given tasks and all their retries.
+        """Lock the given tasks and all their retries, and return the latest retry of each, keyed by the given id.
 
-        The result maps each given id to the row of its latest retry, or to its own row if it was never retried. Unknown
-        ids are omitted.
+        A task that was never retried is returned itself. Unknown ids are omitted.
         """
         latest = {}
         next_ids = {task_id: task_id for task_id in task_ids if is_text_key(task_id)}
@@ -107,7 +104,7 @@ def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
 
 
 def checked_resumable(row: NamedTaskRow | None, claim: Claim) -> NamedTaskRow:
-    """Return `row` if the claim can be resumed, and otherwise raise Fenced."""
+    """Raise Fenced unless the claim on a task can be resumed. Return the task's row."""
     if row is None:
         raise fenced(claim, UNKNOWN_TASK, None)
     if reason := resume_refusal_reason(row, claim):

@@ -29,9 +29,9 @@ class LookupRepository(Repository):
         return None if row is None else self.with_retries([as_task(row)])[0]
 
     def ended(self, task_id: str, by: Actor = None) -> Task | None:
-        """Return a task if it has ended, or None if it is still open. For a retried task, use its latest retry.
+        """Return a task if it has ended, or None if it is still open. If it was retried, check its latest retry.
 
-        An open task that is past its deadline is returned as expired, without changing the database.
+        An open task past its deadline is returned as expired, but the database is not changed.
         """
         self.actor(task_id, by, may_be_recipient=True)
         row = self.existing(task_id)
@@ -46,7 +46,7 @@ class LookupRepository(Repository):
         return None
 
     def with_retries(self, tasks: Sequence[Task]) -> list[Task]:
-        """Return the tasks with `retried_as` filled in for those that were retried."""
+        """Return the given tasks, with the field `retried_as` set to the id of each one's retry, if it has one."""
         ended = [task for task in tasks if task.state in states.TASK_ENDED and task.state != states.DONE]
         if not ended:
             return list(tasks)
@@ -58,7 +58,7 @@ class LookupRepository(Repository):
         return [replace(task, retried_as=new) if (new := retried_as.get(task.task_id)) else task for task in tasks]
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Return whether any task in these queues is open. Questions do not count, as they belong to no queue."""
+        """Return whether any task in these queues is open. Questions to people are not counted."""
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 
@@ -81,10 +81,10 @@ class LookupRepository(Repository):
         )
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
-        """Return the name to record for an action on a task, after checking that `by` is authorized (clause 6.6).
+        """Check that a user may act on a task, and return the name to record for the action (clause 6.6).
 
-        Raises Unauthorized if `by` is an `AuthContext` whose principal is neither the task's sender nor an operator.
-        With `may_be_recipient`, the recipient of the task's reply is accepted too.
+        An authenticated user must be the task's sender or an operator, or Unauthorized is raised. Pass
+        `may_be_recipient=True` to also allow the recipient of the task's reply.
         """
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)
@@ -96,11 +96,9 @@ class LookupRepository(Repository):
         return principal
 
     def task_id_of(self, identity: str, by: Actor) -> str:
-        """Convert `identity`, which is either a task id or one of the caller's own message ids, to a task id.
-
-        A message id is looked up for the principal in `by` if that is an `AuthContext`, and otherwise for the principal
-        in the settings. A plain name in `by` does not affect the lookup.
-        """
+        """Return the task id for an identifier, which may be a task id or one of the user's own message ids."""
+        # Message ids belong to the principal of an `AuthContext`, or else to the principal in the settings. A plain
+        # name in `by` does not affect the lookup.
         sender = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.principal
         if sender is None or not is_text_key(identity):
             return identity
@@ -132,10 +130,7 @@ class LookupRepository(Repository):
         return {row.task_id: row for row in rows}
 
     def request_of(self, task_id: str) -> StoredTaskRow:
-        """Return the top-level task that a call belongs to, by following its callers upwards.
-
-        If the task has no caller, return the task itself.
-        """
+        """Return the outermost workflow that a task belongs to, or the task itself if it is not part of a workflow."""
         outermost = self.existing(task_id)
         while outermost.caller_id is not None:
             outermost = self.existing(outermost.caller_id)

@@ -1,4 +1,7 @@
-"""Create the new task for a retry: copy the old task's checkpoint and steps, and retry its unfinished calls."""
+"""Create the new task that retries an ended one.
+
+The new task gets the old task's checkpoint and workflow steps. Unfinished child tasks are retried too.
+"""
 
 from __future__ import annotations
 
@@ -30,25 +33,21 @@ CancelCalls = Callable[[Sequence[TaskRow], str | None], None]
 
 @dataclass(frozen=True)
 class Retry:
-    """The options of a retry: who requested it, why, and the number of seconds until its deadline.
-
-    Clause 5.8 defines the default for `expires_in`.
-    """
+    """The options of a retry: who requested it, why, and the number of seconds until its deadline."""
 
     by: str | None = None
     why: str | None = None
+    # None selects the default of clause 5.8.
     expires_in: float | None = None
 
 
 class NewRetryRepository(Repository):
-    """Creates retries. The caller must already have checked that they are allowed.
-
-    `cancel_calls` is passed in to break a circular dependency with `EndingRepository`. Ending a task can unblock a
-    retry that has the same key, and that retry then cancels the calls that it replaces.
-    """
+    """Creates the new tasks that retry ended ones. It does not check whether a retry is allowed."""
 
     def __init__(self, unit: Unit, cancel_calls: CancelCalls) -> None:
         super().__init__(unit)
+        # `cancel_calls` is passed in to break a circular dependency with `EndingRepository`. Ending a task can unblock
+        # a retry that has the same key, and that retry then cancels the calls that it replaces.
         self.cancel_calls = cancel_calls
         self.leases = TaskLeases(unit)
         self.lookups = LookupRepository(unit)
@@ -61,7 +60,10 @@ class NewRetryRepository(Repository):
         retry: Retry,
         caller: StoredTaskRow | None = None,
     ) -> None:
-        """Create a retry of each locked task, in the order given. When retrying calls, pass their new `caller`."""
+        """Create a retry of each locked task, in the order given.
+
+        For the child tasks of a workflow, pass the workflow that will wait for the retries as `caller`.
+        """
         stored = self.lookups.stored_batch([row.task_id for row in rows])
         expiry_seconds = (
             self._expiry_seconds(stored.values())
@@ -87,11 +89,9 @@ class NewRetryRepository(Repository):
                 self._continue_steps(plan, self.lookups.existing(messages[plan.task.number].task_id), retry)
 
     def continue_unblocked(self, numbers: Sequence[int]) -> None:
-        """Retry the unfinished calls of tasks that were blocked by a key and have just been unblocked.
-
-        This affects only retries, because no other task has steps before its first run.
-        """
+        """Let retried workflows continue once they get their key, by retrying their unfinished child tasks."""
         inbox = self.tables.inbox
+        # This affects only retries, because no other task has steps before its first run.
         for number, calls in self.steps.last_calls(numbers).items():
             task_id = self.execute(sa.select(inbox.c.task_id).where(inbox.c.number == number)).scalar_one()
             new = self.lookups.existing(task_id)
@@ -99,26 +99,24 @@ class NewRetryRepository(Repository):
                 self._resume_calls(calls, Retry(), new)
 
     def continue_approved(self, new: StoredTaskRow) -> None:
-        """Retry the unfinished calls of the retry `new`, now that a person has approved it."""
+        """Retry the unfinished child tasks of a retried workflow, now that a person has approved the retry."""
         self.retry_calls(self.steps.last_calls([new.number]).get(new.number, []), Retry(), new)
 
     def _resume_calls(self, calls: Sequence[str], retry: Retry, new: StoredTaskRow) -> None:
-        """Retry the unfinished calls of the retry `new`, or ask for approval first if the retried task needed it.
-
-        The approval is requested here because the calls are sent before any worker claims `new` and could check it.
-        """
+        """Retry the unfinished child tasks of a retried workflow, or first ask for approval if it needs one."""
         questions = ApprovalQuestionRepository(self.unit)
         asked = questions.before_retry(new) if calls else None
         if asked is None or all(row.state == states.DONE for row in self.leases.lock_latest(calls).values()):
             self.retry_calls(calls, retry, new)
             return
         self._cancel_recursively(calls, retry.by)
+        # Ask here, because the calls are sent before any worker claims `new` and could check its approval.
         questions.ask(new, asked.question.sender, asked.question.queue, kind=Kind.HOLDS_CALLS)
 
     def retry_calls(self, calls: Sequence[str], retry: Retry, caller: StoredTaskRow) -> None:
-        """Retry each of `calls` that is not done, and suspend `caller` if it then has open calls.
+        """Retry a workflow's unsuccessful child tasks, and suspend the workflow until the retries end.
 
-        The caller's steps are updated to refer to the new calls.
+        The workflow's steps are updated to refer to the retries.
         """
         latest = self.leases.lock_latest(calls)
         if unfinished := [row for row in latest.values() if row.state != states.DONE]:
@@ -142,21 +140,19 @@ class NewRetryRepository(Repository):
             self._resume_calls(plan.resumed_calls(), Retry(retry.by, retry.why), new)
 
     def _cancel_recursively(self, calls: Sequence[str], by: str | None) -> None:
-        """Cancel the given calls if they are still open, and recursively the calls that they made."""
+        """Cancel the given child tasks of a workflow if they are still open, and recursively their own children."""
         if unfinished := [row for row in self.leases.lock_latest(calls).values() if row.state != states.DONE]:
             self.cancel_calls(unfinished, by)
             below = self.steps.last_calls([row.number for row in unfinished])
             self._cancel_recursively([call for calls in below.values() for call in calls], by)
 
     def _expiry_seconds(self, rows: Collection[StoredTaskRow]) -> dict[str, float]:
-        """Return the default `expires_in` for the retry of each task, in seconds, keyed by task id.
-
-        A retry gets as much time as the task had, and at least 7 days. If the task is itself a retry, the new one also
-        gets at least as much time as the original task had.
-        """
+        """Return how many seconds the retry of each task gets until its deadline by default, keyed by task id."""
         first_ids = {row.task_id: first_task_id(row) for row in rows}
         earlier = [first_id for task_id, first_id in first_ids.items() if first_id != task_id]
         firsts = self.lookups.stored_batch(earlier) if earlier else {}
+        # Use the longest of 7 days, the time that the task had, and (if it is itself a retry) the time that the
+        # original task had.
         return {
             row.task_id: max(
                 EXPIRES_IN, _seconds_allowed(row), _seconds_allowed(firsts.get(first_ids[row.task_id], row))
@@ -165,12 +161,10 @@ class NewRetryRepository(Repository):
         }
 
     def _call_expiry_seconds(self, calls: Collection[StoredTaskRow], new_caller: StoredTaskRow) -> dict[str, float]:
-        """Return the default `expires_in` for the retry of each call, in seconds, keyed by task id.
-
-        A call whose deadline was earlier than its caller's gets the same amount of time again. Any other call gets as
-        much time as the new caller.
-        """
+        """Return how many seconds each retried child task of a workflow gets until its deadline, keyed by task id."""
         callers = self.lookups.stored_batch(list({str(call.caller_id) for call in calls}))
+        # A call whose deadline was earlier than its caller's gets the same amount of time again. Any other call gets as
+        # much time as the new caller.
         return {
             call.task_id: call.deadline - call.received_at
             if call.received_at < call.deadline < callers[str(call.caller_id)].deadline
@@ -179,7 +173,7 @@ class NewRetryRepository(Repository):
         }
 
     def _copy_checkpoints(self, new_ids: dict[int, str]) -> None:
-        """Copy the checkpoints of tasks to their retries. `new_ids` maps each old task's number to its retry's id."""
+        """Copy the checkpoints of tasks to their retries, given a mapping from old task numbers to new task ids."""
         checkpoints = self.tables.checkpoints
         old = sa.select(checkpoints).where(is_among(checkpoints.c.number, "numbers", is_one=len(new_ids) == 1))
         rows = self.execute(old, **among_parameter("numbers", list(new_ids)))
@@ -189,19 +183,16 @@ class NewRetryRepository(Repository):
 
 
 def _seconds_allowed(row: StoredTaskRow) -> float:
-    """Return the number of seconds that a task had until its deadline.
-
-    This is measured from `available_at` if the task was never claimed. Otherwise it is measured from the time of
-    receipt, because `available_at` may have been overwritten.
-    """
+    """Return the number of seconds that a task was given until its deadline."""
+    # Once a task has been claimed, `available_at` may have been overwritten, so measure from the time of receipt.
     return float(row.deadline - (row.available_at if row.claimed_at is None else row.received_at))
 
 
 class RetriedStepRepository(Repository):
-    """Reads, copies and updates workflow steps for retries. Tasks are identified by their row numbers."""
+    """Reads, copies and updates the steps of a workflow when it is retried."""
 
     def last_calls(self, numbers: Sequence[int]) -> dict[int, list[str]]:
-        """Return the ids of the calls in each task's last step, keyed by task number. Tasks with none are omitted."""
+        """Return the ids of the child tasks in each workflow's last step, keyed by the workflow's task number."""
         steps = self.tables.steps
         other = self.tables.steps.alias("other")
         last = sa.select(sa.func.max(other.c.step)).where(other.c.number == steps.c.number).scalar_subquery()
@@ -213,13 +204,14 @@ class RetriedStepRepository(Repository):
         return calls
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
-        """Return the numbers of the given tasks that have steps, and whose chain has lost a call to `purge`."""
+        """Return the numbers of the given workflows that cannot continue, because a child task has been purged."""
         steps = self.tables.steps
         inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)
         is_first = (steps.c.step == FIRST_STEP) & (steps.c.item == 0)
         stepped = sa.select(steps.c.number, root.label("root")).where(self._belongs_to(numbers), is_first)
         rows = self.execute(stepped, **among_parameter("numbers", numbers)).all()
+        # A purged call anywhere in the workflow's chain counts.
         return {row.number for row in rows if self._has_deleted_call(row.root)}
 
     def _has_deleted_call(self, root: int) -> bool:
@@ -233,12 +225,9 @@ class RetriedStepRepository(Repository):
         return bool(set(called.scalars()) - {None, *(row.task_id for row in chain)})
 
     def copy(self, plan: RetryPlan, new: int) -> None:
-        """Copy the steps of the plan's task to its retry, whose row number is `new`.
-
-        Steps up to the failed one keep their numbers. Later steps that the plan keeps get negative numbers, and those
-        that it forgets are not copied.
-        """
+        """Copy a workflow's steps to the new task that retries it, except for the steps that must run again."""
         steps = self.tables.steps
+        # Steps up to the failed one keep their numbers. Later steps that the plan keeps get negative numbers.
         places = {number: -place for place, number in enumerate(plan.kept, 1)}
         rows = self.execute(sa.select(steps).where(steps.c.number == plan.task.number)).all()
         forgotten = (row for row in rows if row.step in plan.anew and row.item == 0)
@@ -251,7 +240,7 @@ class RetriedStepRepository(Repository):
         self.insert(steps, copies)
 
     def replace_calls(self, number: int, calls: Mapping[str, str]) -> None:
-        """Update a task's steps to refer to different calls. `calls` maps old task ids to new ones."""
+        """Point a workflow's steps at new child tasks, given a mapping from old task ids to new ones."""
         steps = self.tables.steps
         rows = self.execute(sa.select(*steps.c["step", "item", "called"]).where(steps.c.number == number))
         changes = [

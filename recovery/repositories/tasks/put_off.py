@@ -1,4 +1,7 @@
-"""Track the tasks that a paused worker has put off (postponed), and free them on `unpause` (clause 4.17)."""
+"""Track the tasks that workers postponed because their task function is paused (clause 4.17).
+
+`queue.unpause()` makes these tasks claimable again.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,10 @@ from recovery.storage.schema import Tables, in_state
 
 
 class PutOffRepository(Repository):
-    """Makes postponed tasks claimable again, and maintains the `unpause` counters that paused workers poll."""
+    """Makes tasks claimable again after a paused worker postponed them, and signals workers to unpause."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
-        """Increment the queue's unpause counter, which signals its workers to end their pauses."""
+        """Record that a queue was unpaused, by incrementing a counter that paused workers poll."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
@@ -39,7 +42,7 @@ class PutOffRepository(Repository):
         return self.execute(update).rowcount > 0
 
     def unpauses(self, queues: Sequence[str]) -> tuple[Unpauses, ...]:
-        """Return the number of times that `unpause` was called for each queue."""
+        """Return how many times each of these queues has been unpaused."""
         journal = self.tables.journal
         is_wanted = journal.c.subject.in_([UNPAUSE + queue for queue in queues])
         rows = self.execute(sa.select(journal.c.subject, journal.c.attempt).where(journal.c.number == 0, is_wanted))
@@ -47,10 +50,8 @@ class PutOffRepository(Repository):
         return tuple(Unpauses(queue, counts.get(UNPAUSE + queue, 0)) for queue in queues)
 
     def forget_previous(self, rows: Sequence[TaskRow]) -> None:
-        """Delete the journal entry for the previous postponement of each locked task that is being postponed again.
-
-        A pause can last for days, so these entries would otherwise pile up.
-        """
+        """Delete the journal entry about each task's previous postponement, so that only the latest one is kept."""
+        # A pause can last for days, so these entries would otherwise pile up. The tasks must be locked.
         journal = self.tables.journal
         previous = sa.delete(journal).where(
             journal.c.number == sa.bindparam("task"),
@@ -62,7 +63,7 @@ class PutOffRepository(Repository):
 
 
 def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
-    """Select a column of the journal entry that records how a pending task's last claim ended."""
+    """Build a subquery for one column of the journal entry about a pending task's last attempt."""
     tasks = tables.tasks
     journal = tables.journal
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
@@ -70,20 +71,18 @@ def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
 
 
 def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
-    """Return a condition that is true for a pending task that its last worker released without running it.
+    """Build the SQL condition that a task is pending because a worker released it without running it.
 
-    `kind` is the kind of journal entry that the release must have, such as `Kind.FUNCTION_PAUSED`.
+    The worker must have released it for the given reason, such as `Kind.FUNCTION_PAUSED`.
     """
     was_given_back = in_state(tables.tasks, states.PENDING) & tables.tasks.c.last_error.is_not(None)
     return was_given_back & (of_last_attempt(tables, "kind") == str(kind))
 
 
 def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
-    """Select when a task began to wait for its next start.
-
-    A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
-    """
+    """Build an SQL expression for the time since which a task has been waiting to start."""
     tasks = tables.tasks
+    # A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
     return sa.case(
         (tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at),
         (tasks.c.last_error.is_(None), tasks.c.available_at),  # The usual case needs no lookup.

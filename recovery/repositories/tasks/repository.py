@@ -46,8 +46,8 @@ from recovery.repositories.workflows.questions import QuestionRepository
 class TaskRepository(PublicRepository):
     """Claims, ends and reads tasks in your transaction. Ending a task also stores its reply.
 
-    Nothing is durable until you commit. Until then, the rows that a call has changed stay locked. On SQLite, even a
-    claim that finds nothing keeps the write lock, so commit after every claim.
+    Nothing is durable until you commit, and changed rows stay locked until then. On SQLite, even a claim that finds
+    nothing keeps the write lock, so commit after every claim.
     """
 
     @accepts_settle
@@ -71,8 +71,8 @@ class TaskRepository(PublicRepository):
     def resume(self, claim: Claim) -> Claim:
         """Renew a claim even if its lease has expired, and return a new claim. The old one becomes invalid.
 
-        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task has lost its
-        slot and its queue is at its `running` limit.
+        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task no longer
+        counts as running and its queue is at its `running` limit.
         """
         return self._units.write(lambda unit: ClaimRepository(unit).resume(claim), repeatable=True)
 
@@ -142,11 +142,11 @@ class TaskRepository(PublicRepository):
     def answer(self, task_id: str, answer: str, by: Actor = None, *, comment: str | None = None) -> None:
         """Answer a question, so that the task that asked it can continue.
 
-        `by` defaults to the `principal` setting, and is recorded as the question's `owner`. A `comment` of up to 4,000
-        characters is stored with the answer.
+        `by` names the person who answers, and defaults to the `principal` setting. It is recorded as the question's
+        `owner`. A `comment` of up to 4,000 characters is stored with the answer.
 
-        Raises Unauthorized if `by` is neither the person asked nor an operator, or is the question's sender. Raises
-        WrongState if the answer is not one of the choices or comes too late, and NotFound for an unknown id.
+        Only the person asked or an operator may answer, and never the question's sender. Anyone else gets Unauthorized.
+        Raises WrongState if the answer is not one of the choices or comes too late, and NotFound for an unknown id.
         """
         self._units.write(lambda unit: QuestionRepository(unit).answer(task_id, answer, by, comment))
 
@@ -165,12 +165,14 @@ class TaskRepository(PublicRepository):
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
-        `task_id` may also be the id of a message sent by your own principal or, if `by` is an `AuthContext`, by that
-        principal. `by` and `why` are recorded. If the task was retried, this cancels the latest retry. Its open calls
-        and questions are cancelled too.
+        If the task was retried, this cancels the latest retry. A workflow's open calls (the child tasks that it waits
+        for) and questions are cancelled too. `by` and `why` record who cancelled the task and why.
 
-        With `chain`, all open descendants are also cancelled, even if the task itself has ended. The result is then
-        True if any task was cancelled.
+        Instead of a task id, you can pass the id of a message that you sent. If `by` is an `AuthContext`, the message
+        must be from that principal instead.
+
+        With `chain=True`, all open descendants are also cancelled, even if the task itself has ended. The result is
+        then True if any task was cancelled.
         """
         if chain:
             return self._cancel_chain(task_id, by, why)
@@ -193,21 +195,25 @@ class TaskRepository(PublicRepository):
     ) -> Retried:
         """Retry a failed, cancelled or expired task as a new task.
 
-        The new task has the same payload, queue, priority and `max_attempts`, and keeps any delay that has not yet
-        passed. `expires_in` is the number of seconds until its deadline. It defaults to 7 days, or to the time that the
-        original task had if that is longer. If the task or its latest retry is still open, nothing is changed and
-        `duplicate` is true.
+        The new task has the same payload, queue, priority and `max_attempts`. It keeps any delay that has not yet
+        passed. If the task or its latest retry is still open, nothing is changed and the result has `duplicate=True`.
 
-        A task with steps continues from where it failed. `from_start` discards its steps and its checkpoint instead.
-        The result includes the `warnings` that `Queue.retry_warnings` reports in advance.
+        `expires_in` is the number of seconds until the new deadline. The default is 7 days, or the time that the
+        original task had if that is longer.
 
-        `budget_usd` sets a new budget for the whole request, including what it has already cost. It applies even if the
-        task is open.
+        A workflow continues from the step where it failed. Pass `from_start=True` to discard the task's steps and
+        checkpoint instead. The result's `warnings` describe work that may be repeated or skipped.
+        `Queue.retry_warnings` reports them in advance.
 
-        Raises NotFound for an unknown id. Raises WrongState if the task is done, if its request has spent its budget,
-        or if it is a call or question: retry its caller instead. If `by` is an `AuthContext`, only an operator may set
-        `budget_usd` or retry a task that reached the hop or chain limit, was cancelled by another principal, or may
-        repeat a call's only attempt.
+        `budget_usd` sets a new budget for the whole request (the root task and its descendants). Costs so far count
+        against it. It applies even if the task is open.
+
+        Raises NotFound for an unknown id. Raises WrongState if the task is done or its budget is spent. A workflow's
+        call or question also raises WrongState: retry the workflow instead.
+
+        If `by` is an `AuthContext`, only an operator may set `budget_usd`. An operator is also needed if the task
+        reached the hop or chain limit, or if another principal cancelled it. The same applies if the retry may repeat a
+        call that has `max_attempts=1`.
         """
         options: dict[str, Any] = {"from_start": from_start, "budget_usd": budget_usd}
         return self._units.write(lambda unit: RetryRepository(unit).retry(task_id, by, why, expires_in, **options))
@@ -242,18 +248,18 @@ class TaskRepository(PublicRepository):
     ) -> list[Task]:
         """List up to 1,000 tasks, newest first. For the next page, set `after` to the last task of this one.
 
-        `state` also accepts `open`, for all tasks that have not ended, and `retrying`, for those that are pending after
-        a failed attempt. `function` is the name of a task function. `root` is a task id, and selects its whole chain.
+        `state` also accepts `open` (not yet ended) and `retrying` (pending after a failed attempt). `function` is the
+        name of a task function. `root` is a task id, and selects that task's whole chain of descendants.
 
-        `message_id` matches a substring of the sender's message id, and `title` a substring of the title, ignoring
-        case. `search` matches either. `since` and `until` filter by the time of receipt, and `ended_since` and
-        `ended_until` by the time at which the task ended.
+        `message_id` matches a substring of the sender's message id. `title` matches a substring of the title, ignoring
+        case. `search` matches either. `since` and `until` filter by when the task was received. `ended_since` and
+        `ended_until` filter by when it ended.
 
-        `error` matches a substring of a task's `reason` or, while it is open, of its `last_error`, ignoring case.
-        `cause` is that of a `FailureGroup`. `text` matches what `search` or `error` would, or a function's name.
+        `error` matches a substring of an ended task's `reason` or an open task's `last_error`, ignoring case. `cause`
+        takes the `cause` of a `FailureGroup`. `text` combines `search` and `error`, and also matches function names.
 
-        `argument` matches a whole value at any depth of the payload, such as `"77"`, or only one with a certain name,
-        such as `"order=77"`. It never matches a value whose name looks like that of a secret.
+        `argument` matches a whole value anywhere in the payload, such as `"77"`. To require a field name too, write
+        `"order=77"`. Fields with names that suggest a secret never match.
         """
         wanted = task_filter(
             state=state,
@@ -277,7 +283,7 @@ class TaskRepository(PublicRepository):
         return self._list(wanted, newest=bool(newest), limit=checked_page(limit, after), after=after)
 
     def count_tasks(self, /, *, with_retried: bool = True, **criteria: Any) -> int:
-        """Count the tasks that `tasks` would list with these criteria. The result 10,001 means more than 10,000.
+        """Count the tasks that match the same filters as in `tasks()`. A result of 10,001 means more than 10,000.
 
         With `with_retried=False`, tasks that have been retried are left out.
         """

@@ -1,4 +1,4 @@
-"""Resolve a task that ended without a result, by supplying a result or closing it (clauses 5.10 and 11.26)."""
+"""Resolve an unsuccessful task by hand: either supply its result, or close it (clauses 5.10 and 11.26)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from recovery.repositories.unit import Unit
 
 
 class ResolutionRepository(Repository):
-    """Implements `Queue.resolve`, for both top-level tasks and calls."""
+    """Implements `queue.resolve()`, with which an operator supplies a failed task's result or closes the task."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -32,7 +32,7 @@ class ResolutionRepository(Repository):
         self.retries = RetryRepository(unit)
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
-        """Give a task the `result`, which is canonical JSON. If `result` is None, close the task instead."""
+        """Supply the result of an unsuccessful task, as JSON. If the result is None, mark the task as closed."""
         name = self._checked_operator(by)
         reason = None if why is None else safe_text(why)
         named = self.lookups.existing(task_id)
@@ -99,7 +99,7 @@ class ResolutionRepository(Repository):
         return [call.task.task_id for call in plan.failed_calls()]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
-        """Create a retry of a locked task that is already done with `result`, and return the retry's id."""
+        """Supply a result for a locked task by creating a retry that starts out as done. Return the retry's id."""
         old = self.lookups.existing(row.task_id)
         message = retried(old, EXPIRES_IN)
         message.result = result

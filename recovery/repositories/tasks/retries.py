@@ -1,4 +1,4 @@
-"""Validate and perform retries. A retry is a new task that repeats an ended task, which is left unchanged."""
+"""Validate and perform retries. A retry is a new task that repeats an ended task. The old task stays unchanged."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class RetryRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def retry(self, task_id: str, by: Actor, why: str | None, expires_in: Duration | None, **options: Any) -> Retried:
-        """Retry one task, and raise an error if that is refused. `options` are passed on to `retry_batch`."""
+        """Retry one task, or raise an error if it cannot be retried. Accepts the same options as `retry_batch()`."""
         (outcome,) = self.retry_batch([task_id], by, why, expires_in, **options)
         if isinstance(outcome, RecoveryError):
             raise outcome
@@ -55,9 +55,8 @@ class RetryRepository(Repository):
     ) -> list[Retried | RecoveryError]:
         """Retry tasks (clauses 5.8 and 5.9). For each task, return a `Retried` or the error that prevented the retry.
 
-        With `is_bulk`, a task that `resolve` closed is refused. With `only_named`, a task is refused if it was already
-        retried and that retry has also ended. A task whose request has spent its budget is refused unless
-        `even_if_spent` is set.
+        `is_bulk=True` refuses tasks that an operator has closed. `only_named=True` refuses tasks that already have an
+        ended retry. `even_if_spent=True` allows tasks whose cost budget is spent.
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
         if expires_in is not None:
@@ -109,9 +108,9 @@ class RetryRepository(Repository):
         return outcomes
 
     def lock_settled(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock the latest retry of each task, update any that are overdue, and return the up-to-date rows.
+        """Lock and return the latest retry of each task (or the task itself), keyed by the given id.
 
-        The result has the same form as that of `TaskLeases.lock_latest`.
+        Expired leases and deadlines are handled first, so the returned states are up to date.
         """
         latest = self.leases.lock_latest(task_ids)
         if overdue := {row.number: row for row in latest.values() if row.is_overdue()}:
@@ -122,12 +121,10 @@ class RetryRepository(Repository):
     def _requests_of(
         self, rows: Sequence[NamedTaskRow], budget_usd: float | None
     ) -> tuple[dict[int, int], dict[int, RequestCost]]:
-        """Return two mappings: from task number to request root, and from request root to the request's cost.
-
-        Only requests with a budget have a cost. If `budget_usd` is given, it is used as the budget of every request.
-        """
+        """Return two dicts: the root task of each given task, and the total cost of each root task with a budget."""
         budgets = BudgetRepository(self.unit)
         requests = budgets.requests_of([row.number for row in rows])
+        # If `budget_usd` is given, it is used as the budget of every request.
         limits = {row.root: budget_usd or row.budget_usd for row in requests if budget_usd or row.budget_usd}
         return {row.number: row.root for row in requests}, budgets.of_requests(limits)
 
@@ -149,10 +146,9 @@ class RetryRepository(Repository):
 
 
 def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) -> WrongState | None:
-    """Return the error that explains why a bulk retry skips a task, or None if it does not skip it.
+    """Return the error that explains why a bulk retry skips a task, or None if the task is not skipped.
 
-    `is_closed` means that `resolve` closed the task. `is_other` means that the task is a newer retry of the one that
-    the user confirmed.
+    A task is skipped if an operator closed it, or if it was retried after the user selected it.
     """
     if not (is_closed or is_other):
         return None

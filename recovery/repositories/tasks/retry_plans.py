@@ -1,6 +1,7 @@
-"""Work out which steps and calls a retry would keep, forget or repeat (clause 11.8).
+"""Work out what retrying a workflow would do: which steps it would keep, and which would run again (clause 11.8).
 
-The retry itself, its warnings and its permission check all use the same plan, so that they always agree.
+The result is a retry plan. The retry, its warnings and its permission check all use the same plan, so they always
+agree.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class PlannedTaskRow(NumberedRow):
 
 
 class DoneCallRow(Row):
-    """A call (a task that a workflow step sent) that finished successfully."""
+    """A workflow's child task that finished successfully."""
 
     task_id: str
     message_id: str
@@ -49,7 +50,7 @@ class DoneCallRow(Row):
 
 
 class StepRow(Row):
-    """A workflow step, or one call within a step. `state` is the state of the called task, if there is one."""
+    """A workflow step, with the state of its child task, if any. A step has one row for each of its child tasks."""
 
     step: int
     item: int
@@ -61,126 +62,113 @@ class StepRow(Row):
 
 
 class PlannedStepRow(StepRow, NumberedRow):
-    """A `StepRow` that also has its task's number, and whether the step is a cleanup."""
+    """A workflow step as read for planning a retry. It includes whether the step cleans up after a failure."""
 
     is_cleanup: bool | None
 
 
 @dataclass(eq=False)
 class RetryPlan:
-    """Describes what retrying an ended task would do, based on its steps and journal entries.
-
-    `calls` contains the plans for the task's calls that would run again.
-    """
+    """Describes what retrying an ended task would do, based on its steps and journal entries."""
 
     task: PlannedTaskRow
     steps: list[PlannedStepRow]
     entries: list[EntryRow]
     from_start: bool
+    # The plans for the task's calls that would run again.
     calls: list[RetryPlan] = field(default_factory=list)
     stepless_calls: list[DoneCallRow] = field(default_factory=list)
     """The task's done calls that no step refers to, because release 0.1.0 (schema 0011) deleted their steps."""
 
     def noted(self, kind: Note) -> set[int]:
-        """Return the numbers of the steps that have a note of this kind in the journal."""
+        """Return the numbers of the steps that the journal marks in the given way, for example as failed."""
         return {entry.fence for entry in self.entries if entry.subject == kind}
 
     @cached_property
     def resume_at(self) -> int:
-        """The number of the step at which the retry resumes. Its unfinished calls are retried immediately.
+        """The number of the workflow step at which a retry resumes.
 
-        This is the step whose failure the handler did not catch or, if there is none, the last step.
+        This is the step whose failure ended the workflow. If no step did, it is the last step.
         """
         return max(self.noted(Note.FAILED) or [0, *(row.step for row in self.steps)])
 
     @cached_property
     def anew(self) -> set[int]:
-        """The numbers of the steps that the retry forgets: the unnamed cleanup steps after `resume_at`.
+        """The numbers of the steps that a retry discards, so that they can run again.
 
-        Named steps are never included, because naming a step means that it must not run twice.
+        These are the unnamed cleanup steps that ran after the failed step.
         """
+        # Named steps are never included, because naming a step means that it must not run twice.
         named = {row.step for row in self.steps if row.name is not None}
         return {number for number in self.noted(Note.CLEANUP) - named if number > self.resume_at}
 
     @cached_property
     def kept(self) -> list[int]:
-        """The numbers of the steps that the retry keeps for later reuse, in order.
-
-        These are the steps after `resume_at` that are not forgotten, plus the steps that earlier retries kept.
-        """
+        """The numbers of the steps that a retry keeps for reuse although they came after the failed step, in order."""
+        # Steps that earlier retries kept have negative numbers, and are included too.
         later = {row.step for row in self.steps if not 0 < row.step <= self.resume_at}
         return sorted(later - self.anew, key=step_order)
 
     def resumed_calls(self) -> list[str]:
-        """Return the task ids of the calls in the step at which the retry resumes."""
+        """Return the ids of the child tasks in the workflow step at which a retry resumes."""
         return [row.called for row in self.steps if row.step == self.resume_at and row.called]
 
     def is_forgotten(self, step: int) -> bool:
-        """Return whether the retry discards this step, so that the step would run again from scratch."""
+        """Return whether a retry would discard the given step, so that it would run again from scratch."""
         return self.from_start or step in self.anew
 
     def was_retried(self) -> bool:
-        """Return whether the task has already been retried.
-
-        This is also true for a call that `resolve` gave a result, even if its caller was not retried.
-        """
+        """Return whether the task has already been retried."""
+        # This is also true for a call that `resolve` gave a result, even if its caller was not retried.
         return any(entry.subject == RETRY for entry in self.entries)
 
     def is_closed(self) -> bool:
-        """Return whether a person closed the task with `resolve`, without giving it a result."""
+        """Return whether a person closed the task with `queue.resolve()`, without giving it a result."""
         return any(entry.subject == RESOLVE for entry in self.entries)
 
     def start_time(self) -> float | None:
-        """Return the earliest time at which the retry may start, or None if it may start immediately.
-
-        The retry inherits a start time that was set by a delay, a sleep or `Later`, but not one set by a backoff.
-        """
+        """Return the earliest time at which a retry of the task may start, or None if it may start immediately."""
         attempts = [entry for entry in self.entries if entry.subject == TASK]
+        # The retry inherits a start time that was set by a delay, a sleep or `Later`, but not one set by a backoff.
         is_set = not attempts or kind_of(max(attempts, key=lambda entry: entry.fence)) in (Kind.RELEASED, Kind.SLEPT)
         return float(self.task.available_at) if is_set and not (self.from_start and self.steps) else None
 
     def walk(self) -> Iterator[RetryPlan]:
-        """Yield this plan and, recursively, the plans of its calls."""
+        """Yield this retry plan and, recursively, the retry plans of the workflow's child tasks."""
         yield self
         for call in self.calls:
             yield from call.walk()
 
     def failed_calls(self) -> list[RetryPlan]:
-        """Return the plans of the calls, at any depth, that are the root causes of this task's failure.
-
-        If a call failed only because one of its own calls failed, the inner call is returned instead.
-        """
+        """Return the retry plans of the child tasks, at any depth, that originally caused the workflow to fail."""
         failed = []
         for call in self.calls:
             if not call.from_start:
+                # If a call failed only because one of its own calls failed, return the inner call instead.
                 failed += call.failed_calls() if call.has_failed_for_a_call() else [call]
         return failed
 
     def has_failed_for_a_call(self) -> bool:
-        """Return whether the step at which the retry resumes has a call that is not done."""
+        """Return whether the workflow stopped at a step with a child task that did not succeed."""
         return any(row.step == self.resume_at and row.state not in (None, states.DONE) for row in self.steps)
 
     def uncertain_calls(self) -> list[PlannedTaskRow]:
-        """Return the calls, at any depth, that a retry would repeat even though they may run only once.
-
-        These are the calls with `max_attempts=1` whose attempt had already started.
-        """
+        """Return the child tasks, at any depth, that a retry would run a second time despite `max_attempts=1`."""
         limited = (plan.task for plan in self.walk() if plan is not self and plan.task.max_attempts == 1)
         return [call for call in limited if call.attempts]
 
     def cancellers(self) -> set[str]:
-        """Return the names of everyone who cancelled the task, or a call that the retry would repeat.
+        """Return the names of everyone who cancelled the task, or any child task that a retry would repeat.
 
-        Cancellations that cascaded from a caller are ignored. An anonymous cancellation appears as an empty string.
+        An anonymous cancellation appears as an empty string.
         """
         cancels = (entry for plan in self.walk() for entry in plan.entries if entry.subject == CANCEL)
+        # Ignore cancellations that happened only because a caller ended.
         return {entry.owner for entry in cancels if entry.kind != Kind.CASCADE}
 
     def refusal_for(self, principal: str) -> Unauthorized | None:
-        """Return the error to raise if only an operator may retry this task (clause 6.15), and otherwise None.
-
-        `principal` is the task's sender, and is not an operator.
-        """
+        """Return an Unauthorized error if only an operator may retry this task, or None if its sender may too."""
+        # See clause 6.15. `principal` is the task's sender, and is not an operator.
         if self.task.state == states.HOP_LIMIT:
             reason = "The task has reached the hop or chain limit."
         elif self.cancellers() - {principal}:
@@ -192,7 +180,7 @@ class RetryPlan:
         return Unauthorized(f"{reason} Only an operator may retry it.")
 
     def warnings(self) -> tuple[str, ...]:
-        """Return warnings about the work that the retry may repeat or skip."""
+        """Return warnings about the work that retrying the task may repeat or skip."""
         uncertain = self.uncertain_calls()
         warnings = [only_attempt_warning([self._title_of(call) for call in uncertain])] if uncertain else []
         if self.from_start and (count := len({row.step for row in self.steps})):
@@ -235,13 +223,11 @@ class RetryPlan:
             yield f"a retry does not redo what these cleanups undid, and takes them anew if it reaches them: {steps}"
 
     def _unstored_once_warnings(self) -> Iterator[str]:
-        """Yield a warning for each `once` step whose function started but whose result was not stored.
-
-        Earlier releases did not record the start, only that a function was interrupted or its result could not be
-        stored.
-        """
+        """Yield a warning for each `once()` step that started but stored no result, since a retry may repeat it."""
         stored = {(row.step, row.content) for row in self.steps if row.kind == StepKind.ONCE}
         begun = {entry.fence: entry.reason for entry in self.entries if entry.subject == Note.BEGUN}
+        # Earlier releases did not record the start, only that a function was interrupted or its result could not be
+        # stored.
         interrupted = self.noted(Note.INTERRUPTED) - {row.step for row in self.steps}
         refused = self.noted(Note.NOT_STORED)
         for number in sorted({step for step, _ in begun.items() - stored} | interrupted | refused):
@@ -265,12 +251,14 @@ class RetryPlan:
 
 
 class RetryPlanRepository(Repository):
-    """Builds retry plans in batches, using four queries per level of nested calls."""
+    """Builds retry plans, which describe what retrying a task would do."""
+
+    # Plans are read in batches, with four queries per level of nested calls.
 
     def of_requests(self, task_ids: Sequence[str], *, from_start: bool = False) -> dict[str, RetryPlan]:
-        """Return a plan for each of the given tasks that can be retried, keyed by the given id.
+        """Return the retry plan of each given task that can be retried, keyed by the given id.
 
-        For a task that was already retried, the plan is for its latest retry.
+        If a task was already retried, the plan is for its latest retry.
         """
         requests = {}
         next_ids = {task_id: task_id for task_id in task_ids if is_text_key(task_id)}
@@ -351,12 +339,12 @@ class RetryPlanRepository(Repository):
 
 
 def has_ended_badly(row: TaskRow | PlannedTaskRow | Task) -> bool:
-    """Whether a task has ended without a result."""
+    """Return whether a task has ended without a result, for example because it failed or was cancelled."""
     return row.state in states.TASK_ENDED and row.state != states.DONE
 
 
 def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
-    """Return a dict that maps the id of each call that would run again to whether it would start from scratch."""
+    """Find the child tasks that a retry would run again. Map each one's id to True if it would start from scratch."""
     return {
         row.called: plan.is_forgotten(row.step)
         for row in plan.steps
@@ -366,13 +354,13 @@ def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
 
 
 def only_attempt_warning(calls: Sequence[str]) -> str:
-    """Return the warning that a retry repeats calls that may run only once. `calls` contains their titles."""
+    """Return the warning that a retry would repeat child tasks that are meant to run only once."""
     more = f", and {len(calls) - 1} more like it" if len(calls) > 1 else ""
     return f"a retry repeats the call to {calls[0]}, whose only attempt may have had its effect{more}"
 
 
 def call_title(queue: str, task_id: str, name: str | None = None) -> str:
-    """Return the text that identifies a call in a warning: its queue, its step name and its short task id."""
+    """Describe a workflow's child task for use in a warning: its queue, its step name and its short task id."""
     return f"{queue!r}{'' if name is None else f' named {name!r}'} (task {task_id[:12]})"
 
 

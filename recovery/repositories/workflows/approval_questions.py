@@ -1,7 +1,7 @@
 """Store and find the questions that ask a person to approve a task.
 
-An approval question is a call of the task, but belongs to no step, so a retry never copies it. Each question has an
-entry in the task's journal, in which `owner` is the person asked and `reason` is the question's task id.
+Each question is stored as a child of the task that needs approval. It is not a workflow step, so a retry does not copy
+it. A journal entry of the task records the question's id (as `reason`) and the person asked (as `owner`).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class ApprovalQuestionRepository(Repository):
         return None if entry is None or question is None else Asked(entry, question)
 
     def before_retry(self, task: StoredTaskRow) -> Asked | None:
-        """Return the most recent approval question for any earlier task that `task` is a retry of, or None."""
+        """Return the latest approval question that was asked before a task was retried, or None."""
         lookups = LookupRepository(self.unit)
         while (earlier := lookups.stored(retried_task_id(task.message_id) or "")) is not None:
             if (asked := self.latest(earlier.number)) is not None:
@@ -59,19 +59,15 @@ class ApprovalQuestionRepository(Repository):
         return None
 
     def has_had_worker(self, number: int) -> bool:
-        """Return whether a worker may already have run the task.
-
-        This is true if the journal has an ended claim other than those that only asked for approval.
-        """
+        """Return whether a worker may already have run the task."""
         entries = JournalEntryRepository(self.unit).of_message(number)
         questions = {entry.fence for entry in entries if entry.subject == APPROVAL}
+        # Any ended claim in the journal counts, except those that only asked for approval.
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
 
     def _has_run_before_retry(self, task: StoredTaskRow) -> bool:
-        """Return whether any earlier task that `task` is a retry of may have run.
-
-        After a database restore, or if an earlier task was purged, this cannot be determined and the result is True.
-        """
+        """Return whether a task may already have run before it was retried."""
+        # After a database restore, or if an earlier task was purged, this cannot be determined, so assume that one ran.
         if JournalEntryRepository(self.unit).last_restore() is not None:
             return True
         while (earlier_id := retried_task_id(task.message_id)) is not None:
@@ -84,10 +80,9 @@ class ApprovalQuestionRepository(Repository):
     def ask(
         self, task: StoredTaskRow, sender: str, person: str, remarks: Sequence[str] = (), kind: Kind | None = None
     ) -> str:
-        """Ask `person` to approve a locked task, suspend the task until the answer, and return the task's new state.
+        """Ask a person to approve a locked task, and suspend the task until they answer. Return its new state.
 
-        Raises InvalidEnvelope, without writing anything, if the question is invalid, for example because it is too
-        long.
+        If the question is invalid (for example, too long), raises InvalidEnvelope and writes nothing.
         """
         record = as_task(task)
         if record.retry_of is not None:

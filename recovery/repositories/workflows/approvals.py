@@ -29,9 +29,9 @@ NOT_SHOWN: Final = (
 
 
 class ApprovalRepository(Repository):
-    """Checks and applies the approvals of tasks.
+    """Checks whether tasks have the approval that they need to run, and applies people's answers.
 
-    If a claim ends here, its handler has not started, so the claim does not count as an attempt.
+    A claim that only leads to a request for approval does not count as an attempt.
     """
 
     def __init__(self, unit: Unit) -> None:
@@ -42,10 +42,10 @@ class ApprovalRepository(Repository):
         self.questions = ApprovalQuestionRepository(unit)
 
     def decide(self, claim: Claim, guard: ApprovalRequirement) -> Decision:
-        """Decide whether a claimed task may run. Raises Fenced if the claim can no longer be resumed.
+        """Decide whether a claimed task that requires approval may run.
 
-        If the task has a valid approval, the decision contains it. Otherwise this asks for approval, or ends the task
-        if approval was refused or cannot be obtained.
+        If it has no valid approval, ask a person for one. If approval was refused or cannot be obtained, end the task.
+        Raises Fenced if the claim can no longer be resumed.
         """
         row = self.leases.lock_one(claim.task_id)
         asked = None if row is None else self.questions.latest(row.number)
@@ -65,9 +65,9 @@ class ApprovalRepository(Repository):
         return Decision(states.RUNNING, self._as_approval(question))
 
     def last_approval(self, task_id: str) -> Approval | None:
-        """Return the latest approval of a task, even if it is no longer valid, or None.
+        """Return the latest approval of a task, even if it is no longer valid. Return None if there is none.
 
-        If the task is a retry and has no approval of its own, the tasks that it retries are checked too.
+        For a retry without its own approval, return the approval of the earlier task.
         """
         task = self.lookups.stored(task_id)
         for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
@@ -80,13 +80,13 @@ class ApprovalRepository(Repository):
         return Approval(str(question.owner), float(question.ended_at or 0), question.task_id, comment)
 
     def apply_answer(self, task_id: str, answer: str, by: str, comment: str | None) -> None:
-        """Apply the answer to an approval question to the open, locked task that it is about.
+        """Apply a person's approval or refusal to the locked task that was waiting for it.
 
-        A refusal cancels the task immediately, so that no worker can claim it. An approval sends any calls of a retry
-        that were waiting for it.
+        A refusal cancels the task. If the task is a retried workflow, an approval restarts its unfinished child tasks.
         """
         task = self.lookups.existing(task_id)
         if answer != YES:
+            # Cancel the task immediately, so that no worker can claim it.
             self.endings.cancel_rows([task], by, _refusal(by) + (f": {comment}" if comment else ""))
         elif (asked := self.questions.latest(task.number)) and asked.entry.kind == Kind.HOLDS_CALLS:
             if self._is_from_before_restore(asked):
@@ -98,7 +98,7 @@ class ApprovalRepository(Repository):
         return asked.entry.fence < (JournalEntryRepository(self.unit).last_restore() or 0)
 
     def _invalidity_remark(self, asked: Asked, guard: ApprovalRequirement, now: float) -> str | None:
-        """Return a sentence that explains to the approver why an approval is no longer valid, or None if it is."""
+        """Return a sentence that explains why an earlier approval is no longer valid, or None if it is still valid."""
         question = asked.question
         if self._is_from_before_restore(asked):
             return RESTORED
@@ -133,7 +133,7 @@ class ApprovalRepository(Repository):
         return Decision(state, reason=reason)
 
     def _running_task(self, claim: Claim) -> StoredTaskRow:
-        """Return the row of a claim's locked task, first resuming the claim if the task is no longer running."""
+        """Return the row of a claimed task. If the task is no longer marked as running, resume the claim first."""
         task = self.lookups.existing(claim.task_id)
         if task.state == states.RUNNING:
             return task

@@ -1,7 +1,7 @@
-"""Track the waits for events that have not been emitted yet.
+"""Track which workflows are waiting for events that have not been emitted yet.
 
-Creating a wait and emitting an event both start by locking the event's name, using the same mechanism as task keys.
-Whichever transaction comes second therefore sees the first one's changes.
+Waiting for an event and emitting it both lock the event's name first. A workflow therefore cannot miss an event that is
+emitted just as it starts to wait.
 """
 
 from __future__ import annotations
@@ -22,22 +22,20 @@ from recovery.repositories.rows import NumberedRow
 
 
 class EventRow(NumberedRow):
-    """A stored event. `title` contains the event's name."""
+    """A stored event, with its name (in the column `title`) and its payload."""
 
     title: str
     payload: str
 
 
 def lock_names(event_ids: Iterable[str]) -> set[str]:
-    """Return the key names that are used to lock these events.
-
-    They have an empty queue name, which no real queue can have, so they never collide with a task's key.
-    """
+    """Return the names under which these events are locked in the table of task keys."""
+    # The queue part is empty, which no real queue name can be, so these names never collide with a task's key.
     return {SEPARATOR + event_id for event_id in event_ids}
 
 
 class EventWaitRepository(Repository):
-    """Records which waits are blocked on which events."""
+    """Records which events each workflow is waiting for. Each wait is stored as a child task of its workflow."""
 
     def lock(self, event_ids: Iterable[str]) -> None:
         """Lock the names of events until the transaction ends."""
@@ -45,14 +43,14 @@ class EventWaitRepository(Repository):
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:
-        """Return the initial state of a new wait.
+        """Start a workflow's wait for events, and return the initial state of the task that represents the wait.
 
-        If any of its events was already emitted, the wait is done, with the earliest event as its result. Otherwise it
-        is blocked, and is registered for each of the events.
+        If one of the events was already emitted, that task is done at once. Otherwise it is blocked until one arrives.
         """
         self.lock(event_ids)
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
         if events := self.fetch(EventRow, stored, **among_parameter("task_ids", event_ids)):
+            # The earliest event becomes the result.
             first = min(events, key=lambda event: event.number)
             return InitialState(states.DONE, result=arrival(first.title, first.payload))
         row = {"task_id": wait.task_id, "number": number}
@@ -62,12 +60,15 @@ class EventWaitRepository(Repository):
         return InitialState(states.BLOCKED)
 
     def take(self, event_id: str) -> Sequence[str]:
-        """Unregister all waits for a locked event, and return their task ids. Some of the waits may have ended."""
+        """Unregister all tasks that are waiting for an event, and return their ids.
+
+        The event must be locked. Some of the returned tasks may already have ended.
+        """
         return self.execute(_take(self.tables.event_waits), event=event_id).scalars().all()
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return the event lock keys that will be needed if these messages are stored as waits in `queue`."""
+    """Return the lock names of the events that these messages will wait for in the given queue."""
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 
 

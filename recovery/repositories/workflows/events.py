@@ -14,10 +14,12 @@ from recovery.repositories.workflows.event_waits import EventWaitRepository
 
 
 class EventRepository(Repository):
-    """Emits events. It locks the event's name first, then the waits for the event, and then their callers."""
+    """Stores events, and wakes the workflows that are waiting for them."""
+
+    # The lock order is the event's name, then the waits for the event, and then their callers.
 
     def emit(self, event: NewMessage) -> Ack:
-        """Store an event that `event_message` built, and finish the waits for it.
+        """Store an event, and wake the workflows that are waiting for it.
 
         Raises PayloadCollision if the event was already emitted with a different payload.
         """

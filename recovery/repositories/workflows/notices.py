@@ -1,7 +1,7 @@
 """Store and claim notices, which notify a person of a new question. They are delivered in the same way as replies.
 
-Notices are created by dispatchers, not by workers. A question therefore gets a notice regardless of which release asked
-it, but only if a dispatcher is running for its recipient.
+Dispatchers create the notices, so questions from older workers get one too. A person gets no notices unless a
+dispatcher is running for them.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ BATCH_MAX: Final = 100
 
 
 class OpenQuestionRow(NumberedRow):
-    """An open question without a notice."""
+    """An open question whose recipient has no notification yet."""
 
     asked_at: float
     recipient: str
 
 
 class NoticeLeases(ReplyLeases):
-    """Locks notice rows, and manages their claims and leases."""
+    """Locks the notifications about new questions, and manages their claims and leases."""
 
     subject = NOTICE
     id_prefix = NOTICE_PREFIX
@@ -53,15 +53,15 @@ class NoticeLeases(ReplyLeases):
 
 
 class NoticeRepository(Repository):
-    """Adds, claims and reads notices. To renew or settle a claimed notice, use the `deliveries` property."""
+    """Adds, claims and reads notices, which are the notifications that tell a person about a new question."""
 
     @property
     def deliveries(self) -> DeliveryRepository:
-        """A `DeliveryRepository` that operates on notices instead of replies."""
+        """The repository that renews the leases of claimed notifications and stores their delivery outcomes."""
         return DeliveryRepository(NoticeLeases(self.unit))
 
     def questions_without_notice(self, recipients: Sequence[str]) -> list[OpenQuestionRow]:
-        """Return a batch of the open questions for these recipients that have no notice yet, oldest first."""
+        """Return a batch of the open questions to these recipients that have no notification yet, oldest first."""
         tasks = self.tables.tasks
         rows = sa.select(tasks.c.number, tasks.c.received_at.label("asked_at"), tasks.c.queue.label("recipient"))
         rows = rows.where(*self._are_open(recipients), of_notice(self.tables, "number").is_(None))
@@ -69,7 +69,7 @@ class NoticeRepository(Repository):
         return self.fetch(OpenQuestionRow, rows.order_by(tasks.c.number + 0).limit(BATCH_MAX))
 
     def add(self, questions: Sequence[OpenQuestionRow]) -> None:
-        """Create a notice for each question, unless another dispatcher already created one."""
+        """Create a notification for each question, unless another dispatcher already created one."""
         notices = self.tables.notices
         insert = self.backend.insert_new(notices, "number").values(state=states.PENDING, available_at=NOW_ONCE)
         for question in questions:
@@ -78,10 +78,7 @@ class NoticeRepository(Repository):
             self.execute(insert.values(question._asdict()))
 
     def claim(self, owner: str, recipients: Sequence[str], page_url: str) -> Delivery | None:
-        """Claim the oldest claimable notice for these recipients, or return None.
-
-        Any notice that the search finds for a question that has ended is dropped.
-        """
+        """Claim the oldest question notification that is ready for these recipients, or return None."""
         checked_text(owner, "owner")
         deliveries = self.deliveries
         tasks = self.tables.tasks
@@ -95,6 +92,7 @@ class NoticeRepository(Repository):
         is_open = is_open_question(self.tables) & of_notice(self.tables, "number").is_not(None)
         locked = among_parameter("numbers", [row.number for row in rows])
         open_numbers = set(self.execute(sa.select(tasks.c.number).where(is_locked, is_open), **locked).scalars())
+        # Drop the notices whose question has ended.
         ended = [row for row in rows if row.number not in open_numbers]
         self.update(self.tables.notices, ended, state=states.DROPPED, ended_at=rows[-1].now)
         if not open_numbers:
@@ -107,7 +105,7 @@ class NoticeRepository(Repository):
         return Delivery(*claim, _payload(question, title, page_url), until, question.queue)
 
     def replay(self, notice_id: str, by: str | None, why: str | None) -> None:
-        """Make a dead notice pending again, with a fresh set of attempts. Its question must still be open."""
+        """Schedule a dead (undeliverable) notification for delivery again. Its question must still be open."""
         deliveries = self.deliveries
         tasks = self.tables.tasks
         row = deliveries.leases.lock_one(notice_id.removeprefix(NOTICE_PREFIX))
@@ -121,12 +119,12 @@ class NoticeRepository(Repository):
         deliveries.revive(row, by, why)
 
     def has_open(self, recipients: Sequence[str]) -> bool:
-        """Return whether any open question for these recipients is still waiting for its notice to be delivered."""
+        """Return whether any of these recipients still has to be notified of an open question."""
         is_unsettled = of_notice(self.tables, "ended_at").is_(None)
         return bool(self.execute(sa.select(sa.exists().where(*self._are_open(recipients), is_unsettled))).scalar())
 
     def dead_ids(self, recipient: str | None) -> list[str]:
-        """Return the ids of the dead notices whose questions are still open, optionally for one recipient only."""
+        """Return the ids of the undeliverable notifications about open questions, optionally for one recipient."""
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         task_id = sa.select(inbox.c.task_id).where(inbox.c.number == tasks.c.number).scalar_subquery()
@@ -135,7 +133,7 @@ class NoticeRepository(Repository):
         return [NOTICE_PREFIX + row[0] for row in self.execute(dead.order_by(tasks.c.number + 0))]
 
     def stored(self, number: int) -> ReplyRow | None:
-        """Return the notice of a question, or None."""
+        """Return the stored notification about a question, or None."""
         notices = self.tables.notices
         tasks = self.tables.tasks
         notice = sa.select(*state_columns(notices), NOW.label("now"))
@@ -146,10 +144,8 @@ class NoticeRepository(Repository):
 
 
 def of_notice(tables: Tables, column: str) -> sa.ScalarSelect[Any]:
-    """Select one column of a question's notice, for use in a query on the tasks table.
-
-    This is a correlated subquery, because a join could scan all notices.
-    """
+    """Build a subquery for one column of a question's notification, for use in a query on the tasks table."""
+    # Use a correlated subquery, because a join could scan all notices.
     return (
         sa.select(tables.notices.c[column])
         .where(_notice_matches_question(tables))
@@ -159,31 +155,25 @@ def of_notice(tables: Tables, column: str) -> sa.ScalarSelect[Any]:
 
 
 def _notice_matches_question(tables: Tables) -> sa.ColumnElement[bool]:
-    """Return the condition that matches a notice to its question, by task number and time of asking.
-
-    The time comparison allows one second of slack, because a timestamp can lose precision when it is read and written
-    back.
-    """
+    """Build the SQL condition that joins a notification to its question."""
     notices = tables.notices
     tasks = tables.tasks
+    # Allow one second of slack, because a timestamp can lose precision when it is read and written back.
     return (notices.c.number == tasks.c.number) & (notices.c.asked_at >= tasks.c.received_at - 1)
 
 
 @cache
 def _claimable(notices: sa.Table) -> sa.Select[Any]:
-    """Select and lock the oldest claimable notices for `:recipient`."""
+    """Build the query that locks the oldest claimable question notifications for one recipient."""
     is_wanted = notices.c.recipient == sa.bindparam("recipient", type_=sa.Text)
     rows = claimable_rows(notices, NoticeLeases.open_states, (notices.c.available_at,), is_wanted)
     return sa.select(*rows.c["number", "available_at", "fence", "attempts"], NOW.label("now"))
 
 
 def _payload(question: StoredTaskRow, title: str | None, page_url: str) -> str:
-    """Return the JSON body of a notice (clause 14.15).
-
-    It contains only information that the recipient can also see on the web page, with the possible exception of
-    `title`.
-    """
+    """Return the JSON body of the notification about a new question (clause 14.15)."""
     asked = json.loads(question.payload)
+    # Include only what the recipient can also see on the web page, with the possible exception of `title`.
     return canonical_json(
         {
             "kind": "question",

@@ -1,6 +1,7 @@
-"""List and answer questions.
+"""List and answer the questions that workflows ask people.
 
-A question is a call that a person completes by answering it. Its `owner` column then records who answered.
+A question is stored as a child task of its workflow. The answer becomes that task's result, and the person who answered
+becomes its `owner`.
 """
 
 from __future__ import annotations
@@ -43,17 +44,18 @@ class QuestionRepository(Repository):
         return [as_task(row) for row in self.fetch(StoredTaskRow, questions)]
 
     def awaited_by(self, root_id: str) -> str | None:
-        """Return the id of the oldest open question that a chain's root task, or its retry, is waiting for, or None."""
+        """Return the id of the oldest open question that a root task is waiting for, or None."""
         inbox = self.tables.inbox
         lookups = LookupRepository(self.unit)
         root = sa.select(inbox.c.number).where(inbox.c.task_id == root_id).correlate(None).scalar_subquery()
         is_open = sa.exists().where(self.tables.tasks.c.number == inbox.c.number, is_open_question(self.tables))
         questions = sa.select(inbox.c.task_id).where(inbox.c.root == root, is_open).order_by(inbox.c.number + 0)
         task_ids: Sequence[str] = self.execute(questions).scalars().all()
+        # The questions of the root's retries count too, but not those of independent child tasks.
         return next((task_id for task_id in task_ids if lookups.request_of(task_id).parent is None), None)
 
     def answer(self, task_id: str, answer: str, by: Actor, comment: str | None = None) -> None:
-        """End a question with its answer, and wake its caller."""
+        """Store the answer to a question, and wake the task that asked it."""
         if type(answer) is not str or not answer.strip():
             raise InvalidEnvelope("answer must be a non-empty string.", field="answer")
         result = encoded_json(answer, "answer", ANSWER_BYTES_MAX)
@@ -74,10 +76,8 @@ class QuestionRepository(Repository):
         endings.end(states.DONE, [(row, result)])
 
     def _answerer(self, question: Task, by: Actor) -> str:
-        """Return the name of the person who is answering. Raises Unauthorized if that person may not answer.
-
-        Unlike in other operations, `by` is checked even if it is a plain string instead of an `AuthContext`.
-        """
+        """Return the name of the person who is answering a question. Raises Unauthorized if they may not answer it."""
+        # Unlike in other operations, `by` is checked even if it is a plain string instead of an `AuthContext`.
         name = checked_text(by.principal, "by") if isinstance(by, AuthContext) else self.settings.acting_principal(by)
         if name is None or (name != question.queue and name not in self.settings.operators):
             person = f"{question.queue!r}," if question.is_question else "the person"
@@ -101,10 +101,9 @@ class QuestionRepository(Repository):
         return None
 
     def _is_awaited(self, call: TaskRow | None) -> bool:
-        """Lock all direct and indirect callers of a call, and return whether they are all still open.
-
-        The call's own state is not enough, because a cancelled task's calls are only cancelled in a later transaction.
-        """
+        """Lock the workflow that asked a question and all workflows above it. Return whether all are still open."""
+        # The call's own state is not enough, because a cancelled task's calls are only cancelled in a later
+        # transaction.
         callers = CallerRepository(self.unit)
         while call is not None and call.caller is not None:
             call = next(iter(callers.lock_open([call.caller])), None)

@@ -1,4 +1,4 @@
-"""Read a task's steps together with their calls. Long values are truncated."""
+"""Read a workflow's steps together with the child tasks that they started. Long values are truncated."""
 
 from __future__ import annotations
 
@@ -17,16 +17,10 @@ PAYLOAD_CHARACTERS_MAX: Final = 8_000
 
 
 class StepCallRow(StepRow):
-    """A step, with the columns of the task that it called, if any.
+    """A workflow step, with details of the child task that it started, if any."""
 
-    Some fields are set only for certain kinds of step:
-
-    - `payload`, `result` and `owner` for a question
-    - `value_start` for `once`
-    - `title` for a call
-    - `payload_start` and `result_start` for a call or an event wait
-    """
-
+    # Some fields are set only for certain kinds of step: `payload`, `result` and `owner` for a question, `value_start`
+    # for `once`, `title` for a call, and `payload_start` and `result_start` for a call or an event wait.
     taken_at: float | None
     value_start: str | None
     title: str | None
@@ -43,7 +37,7 @@ class StepCallRow(StepRow):
 
 
 def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
-    """Return a task's steps in order, each with the columns of its call."""
+    """Return a workflow's steps in order, each with details of the child task that it started."""
     tables = repository.tables
     steps = tables.steps
     inbox = tables.inbox
@@ -52,7 +46,8 @@ def step_rows(repository: Repository, number: int) -> list[StepCallRow]:
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
 
     def of_call(column: sa.Column[Any], *conditions: sa.ColumnElement[bool]) -> sa.Label[Any]:
-        """Select one column of the step's call. This uses a subquery, because a join could scan whole tables."""
+        """Build a subquery for one column of the child task that a workflow step started."""
+        # A join could scan whole tables.
         return sa.select(column).where(column.table.c.number == called, *conditions).correlate(steps).label(column.name)
 
     def start_of_call(column: sa.Column[Any], characters: int) -> sa.Label[Any]:

@@ -1,4 +1,4 @@
-"""Read and store a task's workflow steps. A worker reads them on every run, and appends new ones."""
+"""Read and store the steps of workflows. A worker loads the stored steps each time that it runs a workflow."""
 
 from __future__ import annotations
 
@@ -33,29 +33,33 @@ WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 class StepRepository(Repository):
     """Reads and stores workflow steps.
 
-    A claim with an expired lease is accepted if it could still be resumed, so that no step is lost during an outage.
+    A worker can still store a step after its lease has expired, provided that its claim could be resumed. This keeps
+    steps from being lost during an outage.
     """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:
-        """Return the steps of a claimed task, as `items` does. Raises Fenced if the claim can no longer be resumed."""
+        """Return the workflow steps of a claimed task. Raises Fenced if the claim can no longer be resumed."""
         row = self.fetch_first(NamedTaskRow, _named_task(self.tables), task_id=claim.task_id)
         return self.items(checked_resumable(row, claim).number, step)
 
     def of_task(self, task_id: str, step: int | None = None) -> list[StepItem]:
-        """Return the steps of a task, as `items` does, without requiring a claim. An unknown task has no steps."""
+        """Return the workflow steps of the task with this id, or an empty list if the task is unknown."""
         row = self.fetch_first(NamedTaskRow, _named_task(self.tables), task_id=task_id)
         return [] if row is None else self.items(row.number, step)
 
     def items(self, number: int, step: int | None = None) -> list[StepItem]:
-        """Return all steps of a task in order, omitting large values. With `step`, return only that step, in full."""
+        """Return a task's workflow steps in order, without their large values.
+
+        If a step number is given, return only that step, with its full value.
+        """
         rows: Any = self.execute(_items(self.tables, of_one_step=step is not None), number=number, step=step)
         return [StepItem(*row) for row in rows]
 
     def begin_once(self, claim: Claim, step: NewStep) -> str | None:
-        """Record that the function of a new `once` step is about to run, and return None.
+        """Record that a workflow is about to run the function of a `once()` step.
 
-        If the request has spent its budget, record nothing and return the failure reason. Raises Fenced if the claim
-        can no longer be resumed.
+        Normally returns None. If the cost budget is spent, records nothing and returns a failure message. Raises Fenced
+        if the claim can no longer be resumed.
         """
         row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
         budgets = BudgetRepository(self.unit)
@@ -67,11 +71,11 @@ class StepRepository(Repository):
         return None
 
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
-        """Store the result of a `once` step, even if the task has ended in the meantime (clause 11.6).
+        """Store the result of a workflow's `once()` step, even if the task has ended in the meantime (clause 11.6).
 
-        If the claim is no longer valid, return a Fenced error for the caller to raise after committing. Storing the
-        same result again changes nothing. Raises StepRefused if the step is out of order or conflicts with a stored
-        one.
+        If the claim is no longer valid, a Fenced error is returned, so that the caller can commit before raising it.
+        Storing the same result again changes nothing. Raises StepRefused if the step is out of order or conflicts with
+        a stored step.
         """
         row = TaskLeases(self.unit).lock_one(claim.task_id)
         if row is None:
@@ -92,9 +96,9 @@ class StepRepository(Repository):
         self.insert(self.tables.steps, [common | item for item in items])
 
     def repeated_items(self, row: TaskRow, step: NewStep) -> Sequence[StepItem]:
-        """Return the stored items if `step` repeats a stored step, or an empty sequence if it is the next new step.
+        """If a workflow step was already stored, return its rows. If it is new, return an empty sequence.
 
-        Raises StepRefused if it is neither.
+        Raises StepRefused if the step is out of order or differs from the stored one.
         """
         next_number = self._next_number(row)
         if step.number == next_number:
@@ -105,7 +109,7 @@ class StepRepository(Repository):
         raise StepRefused(f"step must be the next one, {next_number}, or repeat a stored one exactly.", field="step")
 
     def add_notes(self, row: TaskRow, update: Update) -> None:
-        """Store the step notes from a worker's update. If a step's failure made the task fail, record that too."""
+        """Store what a worker reported about a workflow's steps, such as which step made the workflow fail."""
         notes = list(update.notes or ())
         if update.failed_step is not None and update.action is Action.FAIL and not update.retryable:
             notes += self._failure_notes(row, update.failed_step, knows_cleanups=update.notes is not None)
@@ -123,26 +127,22 @@ class StepRepository(Repository):
             self.update(self.tables.tasks, [row], attempts=1)
 
     def _is_latest_claim(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Return whether `claim` belongs to the task's last attempt, and the task was not retried or given a result.
-
-        In that case nothing depends on the stored steps yet, so it is safe to add another.
-        """
+        """Return whether a claim is the task's most recent one, and the task has not been retried since."""
+        # If so, nothing depends on the stored steps yet, so it is safe to add another. A result from `resolve` is
+        # stored as a retry, so it counts too.
         return (
             row.is_last_attempt(claim) and LookupRepository(self.unit).stored(retry_id(row.sender, row.task_id)) is None
         )
 
     def _has_stored(self, row: NamedTaskRow, claim: Claim, step: NewStep) -> bool:
-        """Return whether this claim already stored the step, as happens when a worker retries after a lost response.
-
-        The result is False if the task was claimed again since, because the newer claim may have stored the step.
-        """
+        """Return whether this claim already stored the given workflow step."""
+        # A worker resends a step after a lost response. If the task was claimed again since, the newer claim may have
+        # stored the step, so the result is False.
         return row.is_last_attempt(claim) and step.repeats(self.items(row.number, step.number))
 
     def _was_claimed(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Return whether the claim's owner has ever claimed this task.
-
-        This stops a client from using a forged claim to flag somebody else's task as needing attention.
-        """
+        """Return whether the worker named in a claim has ever really claimed the task."""
+        # This stops a client from using a forged claim to flag somebody else's task as needing attention.
         entries = JournalEntryRepository(self.unit).of_message(row.number)
         return claim.owner in (row.owner, *(entry.owner for entry in entries if entry.subject == TASK))
 
@@ -173,10 +173,7 @@ def _next_number(steps: sa.Table) -> sa.Select[Any]:
 
 @cache
 def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
-    """Select the steps of the task `:number`, with the state and result of each call.
-
-    Calls are read with subqueries, because a join could scan whole tables.
-    """
+    """Build the query for a workflow's steps, with the state and result of each child task."""
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks
@@ -185,6 +182,7 @@ def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
     def wanted(text: sa.Column[str]) -> sa.ColumnElement[str]:
         return text if of_one_step else sa.case((sa.func.length(text) <= VALUE_CHARACTERS_MAX, text))
 
+    # Read the calls with subqueries, because a join could scan whole tables.
     called = sa.select(inbox.c.number).where(inbox.c.task_id == steps.c.called).correlate(steps).scalar_subquery()
     state = sa.select(tasks.c.state).where(tasks.c.number == called).scalar_subquery()
     result = sa.select(wanted(outbox.c.result)).where(outbox.c.number == called).scalar_subquery()
@@ -198,14 +196,15 @@ def _items(tables: Tables, *, of_one_step: bool) -> sa.Select[Any]:
 
 
 class StepNoteRepository(Repository):
-    """Stores notes about workflow steps. Adding the same note to the same step again changes nothing."""
+    """Stores notes about workflow steps, such as that a step failed. Storing a note twice has no effect."""
 
     def add(self, row: TaskRow, notes: Iterable[StepNote]) -> None:
-        """Store notes about a task's steps. Most become journal entries, but some update the step's row instead."""
+        """Store notes about a workflow's steps, such as that a step failed or is a cleanup."""
         steps = self.tables.steps
         journal = self.tables.journal
         entries = []
         common = {"number": row.number, "attempt": 0, "owner": "", "claimed_at": row.now, "ended_at": row.now}
+        # Most notes become journal entries, but some update the step's row instead.
         for note in dict.fromkeys(notes):
             if note.kind is Note.ADOPTED:
                 is_unnamed = (steps.c.number == row.number, steps.c.step == note.step, steps.c.name.is_(None))
@@ -224,6 +223,6 @@ class StepNoteRepository(Repository):
 
 
 def notes_in(entries: Iterable[EntryRow]) -> list[StepNote]:
-    """Extract the step notes from a task's journal entries."""
+    """Extract the notes about workflow steps, such as that a step failed, from a task's journal entries."""
     kinds = {kind.value: kind for kind in Note}
     return [StepNote(entry.fence, kinds[entry.subject]) for entry in entries if entry.subject in kinds]

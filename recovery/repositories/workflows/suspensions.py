@@ -1,4 +1,4 @@
-"""Store the workflow steps that end a task's current run: calls, questions, sleeps and event waits."""
+"""Store the steps that make a workflow wait: for child tasks, an answer, an event, or the end of a sleep."""
 
 from __future__ import annotations
 
@@ -29,19 +29,17 @@ from recovery.storage import topics
 
 
 class SuspensionRepository(Repository):
-    """Stores the steps that make a task wait.
-
-    `endings` is used to cancel the old calls when a step that a retry kept is reused.
-    """
+    """Stores the steps that make a workflow wait, and ends the workflow's claim while it waits."""
 
     def __init__(self, unit: Unit, endings: EndingRepository) -> None:
         super().__init__(unit)
+        # Used to cancel the old calls when a step that a retry kept is reused.
         self.endings = endings
         self.lookups = LookupRepository(unit)
         self.steps = StepRepository(unit)
 
     def suspend(self, row: IdentifiedTaskRow, step: NewStep) -> str:
-        """Store a step that makes a locked task wait, end the current run, and return the task's new state.
+        """Store a step that makes a locked workflow wait, and end its claim. Return the workflow's new state.
 
         Raises StepRefused if the step is out of order or exceeds a limit.
         """
@@ -70,25 +68,21 @@ class SuspensionRepository(Repository):
         return state
 
     def _note_same_event(self, row: TaskRow, step: NewStep) -> None:
-        """Add a warning note if an earlier step of the task already received the same event.
-
-        Events are never consumed, so a loop that waits for the same name immediately gets the same event again.
-        """
+        """Record a warning if a workflow waits for an event that it already received in an earlier step."""
+        # Events are never consumed, so a loop that waits for the same name immediately gets the same event again.
         earlier = (item for item in self.steps.items(row.number) if FIRST_STEP <= item.step < step.number)
         if any(item.state == states.DONE and step.repeats([item]) for item in earlier):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
-        """Return the step with the final message ids for its calls.
-
-        The ids of a named step are derived from its name (clause 11.23). After a database restore, a question's id gets
-        a suffix that identifies the restore, so that it differs from any id used before.
-        """
+        """Assign the final message ids to the child tasks of a workflow step, and return the updated step."""
         journal = JournalEntryRepository(self.unit)
         restore = journal.last_restore() if step.kind is StepKind.ASK else None
         if step.name is None and restore is None:
             return step
+        # After a database restore, a question's id gets a suffix, so that it differs from any id used before.
         suffix = "" if restore is None else f":{restore}"
+        # The ids of a named step are derived from its name (clause 11.23).
         for prefix in self._id_prefixes(row, step):
             messages = [with_step_ids(call, f"{prefix}:{item}{suffix}") for item, call in enumerate(step.messages)]
             if step.name is None or self.lookups.stored(messages[0].task_id) is None:
@@ -96,22 +90,19 @@ class SuspensionRepository(Repository):
         return replace(step, messages=messages)
 
     def _id_prefixes(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
-        """Yield the candidate prefixes for the message ids of a step's calls.
-
-        An unnamed step has only one. A named step has an endless numbered series, because it needs an unused prefix
-        each time it runs from scratch.
-        """
+        """Yield the candidate prefixes for the message ids of a workflow step's child tasks."""
         if step.name is None:
             yield f"{row.task_id}:{step.number}"
             return
+        # A named step needs an unused prefix each time it runs from scratch, so its series is endless.
         prefix = f"{first_task_id(row)}:{NAMED}{content_hash(step.name)[:32]}"
         yield prefix
         yield from (f"{prefix}-{count}" for count in itertools.count(2))
 
     def _reuse_kept_step(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
-        """Reuse a step that a retry kept: renumber it as the task's next step, and retry its unfinished calls.
+        """Let a retried workflow reuse a step from its earlier execution. Return the workflow's new state.
 
-        Returns the task's new state.
+        The step's unfinished child tasks are retried.
         """
         items = self.steps.items(row.number, kept)
         if not items or items[0].kind != step.kind:
@@ -133,7 +124,7 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.PENDING, max(wake_at, row.now))
 
     def _ended_at(self, row: TaskRow, number: int) -> float:
-        """Return the time at which the step with this number ended."""
+        """Return the time at which the given workflow step ended."""
         steps = self.tables.steps
         items = self.steps.items(row.number, number)
         if items[0].kind == StepKind.SLEEP:
@@ -161,7 +152,7 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.SUSPENDED if is_waiting else states.PENDING, row.now)
 
     def _end_run(self, row: TaskRow, step: NewStep, state: str, available_at: float) -> str:
-        """End a task's current run: clear its lease, reset its attempts, and set it to `state`, which is returned."""
+        """End a workflow's claim after a step: clear its lease, reset its attempts, and set and return its state."""
         cleared: dict[str, Any] = {"lease_until": None, "last_error": None, "isolated_at": None, "attempts": 0}
         self.update(self.tables.tasks, [row], state=state, available_at=available_at, resumes=NOT_RESUMABLE, **cleared)
         kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT
