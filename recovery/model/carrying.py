@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from contextvars import ContextVar
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
@@ -43,6 +43,15 @@ def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
     for variable in variables:
         if values and variable.name in values:
             variable.set(values[variable.name])
+
+
+def context_without(variables: Variables) -> Context:
+    """Return a copy of the current context in which these variables are unset."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if variable not in variables:
+            context.run(variable.set, value)
+    return context
 
 
 def decoded_values(text: str | None) -> dict[str, str] | None:

@@ -27,7 +27,7 @@ from typing import (
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, with_unpacked_keywords
 from recovery.model.encoding.comparison import Loss
-from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name
+from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name, restore_dropped_keys
 from recovery.model.encoding.values import can_send_unconverted, plain_argument
 from recovery.model.messages import FUNCTION_KEY, Ack, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
@@ -332,7 +332,7 @@ class TaskFunction(Generic[C, P, R]):
         if isinstance(reader, _RejectingReader):
             raise Misconfigured(reader.reason)
         try:
-            plain, losses = plain_argument(value, reader, name, self.name)
+            plain, losses = plain_argument(value, reader, name, self.name, keeps_keys=self._passes_mismatches)
         except InvalidEnvelope:
             if not (self._passes_mismatches and can_send_unconverted(value, reader, name)):
                 raise
@@ -403,11 +403,12 @@ class TaskFunction(Generic[C, P, R]):
             )
             remedy = "If it was removed, add it again."
             raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
-        for dropped, item, owner in () if value is plain else dropped_fields(plain, value):
-            if self._passes_mismatches and isinstance(owner, dict):  # The TypedDict does not declare this key.
-                self._warn_of_mismatch(name)
-                owner[dropped] = item
-            elif is_field_name(dropped) and (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
+        if value is plain:
+            return value
+        if self._passes_mismatches and restore_dropped_keys(plain, value):
+            self._warn_of_mismatch(name)
+        for dropped, _, _ in dropped_fields(plain, value):
+            if is_field_name(dropped) and (name, dropped) not in self._warned and len(self._warned) < WARNINGS_MAX:
                 self._warned.add((name, dropped))
                 logger.warning(DROPPED_FIELD, name, self.name, dropped)
         return value

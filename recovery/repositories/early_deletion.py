@@ -1,7 +1,7 @@
 """Implements the `keep` option, which deletes successful tasks before the retention period ends (clause 8.22).
 
-A task with `keep` gets a row in `task_deletions` as soon as it is received. Ending the task therefore costs no extra
-write, and no large table needs another index.
+Each task with this option is listed in the table `task_deletions` when it is received. A separate table avoids an extra
+write when the task ends, and an extra index on a large table.
 """
 
 from __future__ import annotations
@@ -37,10 +37,7 @@ UNDELIVERED_SECONDS: Final = 600.0
 
 
 class EarlyDeletionRow(NumberedRow):
-    """The columns that determine whether a task can be deleted early.
-
-    `has_own_id` is None if the task has no row in `task_deletions`.
-    """
+    """The columns that determine whether a task can be deleted because of its `keep` option."""
 
     queue: str
     function: str | None
@@ -54,10 +51,12 @@ class EarlyDeletionRow(NumberedRow):
     max_attempts: int
     caller: int | None
     budget_usd: float | None
+    has_costs: bool
     parent: int | None
     root: int | None
     recipient: str | None
     reply_state: str | None
+    # `has_own_id` is None if the task has no row in `task_deletions`.
     has_own_id: bool | None
     is_replaced: bool | None
 
@@ -65,9 +64,9 @@ class EarlyDeletionRow(NumberedRow):
         return self.state == states.DONE or bool(self.keep and self.is_replaced)
 
     def is_part_of_caller(self) -> bool:
-        """Return whether the task is a workflow's question or event wait.
+        """Return whether the task represents a workflow's question or its wait for an event.
 
-        Such tasks have no `keep` of their own, and are deleted together with their caller.
+        These tasks are deleted together with their workflow.
         """
         return self.max_attempts == QUESTION_ATTEMPTS and self.caller is not None
 
@@ -75,23 +74,26 @@ class EarlyDeletionRow(NumberedRow):
         return self.recipient is not None and self.reply_state != states.SENT
 
     def kept_until(self) -> float:
-        """Return the time at which the task's own `keep` expires, or infinity if it has no `keep` or is still open."""
+        """Return the time from which the task's `keep` option allows it to be deleted.
+
+        The result is infinity if the task is still open or does not have that option.
+        """
         if self.keep is None or self.has_own_id is None or self.ended_at is None:
             return math.inf
         return self.ended_at + max(self.keep, RETENTION_SECONDS_MIN if self.has_own_id else 0)
 
 
 class Position(NamedTuple):
-    """A pagination cursor into `task_deletions`, which is scanned in order of check time and task number."""
+    """A pagination cursor for scanning the table `task_deletions`."""
 
     check_at: float = 0.0
     number: int = 0
 
 
 class DeletableBatch(NamedTuple):
-    """A batch of tasks that can be deleted now, ordered with children before their parents.
+    """A batch of tasks that can be deleted now, and the cursor for the next batch (None after the last one).
 
-    `after` is the cursor for the next batch, or None if this is the last batch.
+    Child tasks are listed before their parents.
     """
 
     rows: list[EarlyDeletionRow]
@@ -99,39 +101,36 @@ class DeletableBatch(NamedTuple):
 
 
 def deletion_row(number: int, message: NewMessage, now: float, *, is_replaced: bool) -> dict[str, Any]:
-    """Return the `task_deletions` row for a new task that has `keep`.
-
-    The first check is scheduled for `keep` seconds after the earliest time at which the task could end. For a task with
-    a key that time is now, because a debounce can cancel the task before it becomes claimable.
-    """
+    """Build the `task_deletions` row for a new task with the `keep` option. The row says when to try deleting it."""
+    # A debounce can cancel a task with a key before it becomes claimable, so such a task could end right now.
     earliest_end = message.times(now)[0] if message.key is None else now
     check_at = earliest_end + (message.keep or 0.0)
     return {"number": number, "check_at": check_at, "has_own_id": message.has_own_id(), "is_replaced": is_replaced}
 
 
 class EarlyDeletionRepository(Repository):
-    """Finds the tasks whose `keep` has expired. `RetentionRepository` deletes them."""
+    """Finds the tasks that are ready to be deleted because of their `keep` option."""
 
     def add(self, rows: Sequence[dict[str, Any]]) -> None:
-        """Insert the `task_deletions` rows for new tasks."""
+        """Register new tasks with the `keep` option for later deletion."""
         # SQLite reuses task numbers, and a purge by an earlier release leaves stale rows in this table.
         if self.backend.has_one_writer:
             self._forget([row["number"] for row in rows])
         self.insert(self.tables.deletions, rows)
 
     def mark_replaced(self, numbers: Sequence[int]) -> None:
-        """Record that these tasks were cancelled by a debounce rather than by a person."""
+        """Record that these tasks were cancelled because a newer message replaced them (`if_open="debounce"`)."""
         self._update(numbers, is_replaced=True)
 
     def has_due(self) -> bool:
-        """Return whether any task is due to be checked for early deletion."""
+        """Return whether any task with the `keep` option may be ready for deletion."""
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
     def find_due(self, after: Position) -> DeletableBatch:
-        """Check the next page of tasks that are due for a check, and return the tasks that can be deleted now.
+        """Return the next batch of tasks that can be deleted now because of their `keep` option.
 
-        The caller must delete the returned tasks. Each other task is either scheduled for a later check or, if it can
-        never be deleted early, removed from `task_deletions`.
+        The caller must delete them. Tasks that are not ready yet are scheduled for a later check. Tasks that will never
+        qualify are not checked again.
         """
         now = float(self.execute(sa.select(NOW)).scalar_one())
         page = [Position(*row) for row in self.execute(_lock_due(self.tables), until=now, **after._asdict())]
@@ -170,9 +169,9 @@ class EarlyDeletionRepository(Repository):
         return DeletableBatch(list(deletable.values()), page[-1] if is_full else None)
 
     def held_by_reply(self) -> tuple[str, str] | None:
-        """Find a task whose early deletion is long overdue because its reply is undelivered.
+        """Find a task that the `keep` option should have deleted long ago, but whose reply is still undelivered.
 
-        Return the task's queue and the reply's recipient, or None if there is no such task.
+        Return the task's queue and the reply's recipient, or None if no task is found.
         """
         tasks = self.tables.tasks
         outbox = self.tables.outbox
@@ -190,7 +189,7 @@ class EarlyDeletionRepository(Repository):
         return None if row is None else (row.queue, row.recipient)
 
     def _shortened(self, page: list[Position]) -> list[Position]:
-        """Cut a page once its tasks have more than a page of descendants, so that the transaction stays short."""
+        """Truncate a batch of tasks if they have too many descendants to delete in one short transaction."""
         if len(page) < 2:
             return page
         root = self.tables.inbox.c.root
@@ -206,15 +205,15 @@ class EarlyDeletionRepository(Repository):
         return page
 
     def _lock_requests(self, rows: Sequence[EarlyDeletionRow]) -> dict[int, list[EarlyDeletionRow]]:
-        """Lock and return all tasks of the requests that `rows` belong to, grouped by the root task's number.
+        """Lock and return the whole chain (root task and descendants) of each given task, keyed by root number.
 
-        A request is omitted if it has an open task or a row that cannot be locked. The rows are read again after
-        locking, because `continue_task` or `replay` may have changed them in between.
+        A chain is omitted if any of its tasks is still open or cannot be locked.
         """
         roots = sorted({row.root or row.number for row in rows})
         ended = [request for request in self._read_requests(roots) if all(row.ended_at is not None for row in request)]
         numbers = [row.number for request in ended for row in request]
         locked = self._lock(self.tables.tasks, numbers) & self._lock(self.tables.outbox, numbers)
+        # Read the rows again, because `continue_task` or `replay` may have changed them before they were locked.
         requests = self._read_requests([request[0].number for request in ended])
         return {request[0].number: request for request in requests if all(row.number in locked for row in request)}
 
@@ -225,7 +224,7 @@ class EarlyDeletionRepository(Repository):
         return list(requests.values())
 
     def _lock(self, table: sa.Table, numbers: Sequence[int]) -> set[int]:
-        """Lock the rows with these numbers, skipping any that are already locked. Return the numbers acquired."""
+        """Lock rows by number, skipping those that another transaction has locked. Return the locked numbers."""
         if not numbers:
             return set()
         rows = sa.select(table.c.number).where(is_among(table.c.number, "numbers", is_one=len(numbers) == 1))
@@ -255,7 +254,7 @@ def _has_failed(row: EarlyDeletionRow) -> bool:
 
 
 def _deletable_tasks(request: Sequence[EarlyDeletionRow], now: float) -> list[EarlyDeletionRow]:
-    """Return the tasks of a request that can be deleted now, children before their parents."""
+    """Given a root task and its descendants, return those that can be deleted now, with children first."""
     if not all(row.is_done_or_replaced() for row in request):
         return []
     newest_first = sorted(request, key=lambda row: -row.number)
@@ -264,8 +263,8 @@ def _deletable_tasks(request: Sequence[EarlyDeletionRow], now: float) -> list[Ea
         must_be_kept = row.has_undelivered_reply() or (row.kept_until() > now and not row.is_part_of_caller())
         if must_be_kept or row.number in retained:
             retained |= {row.number, row.parent, row.root}
-    if retained and any(row.budget_usd is not None for row in request):
-        return []  # Keep the whole request, because a continuation must count all of its costs.
+    if retained and any(row.budget_usd is not None or row.has_costs for row in request):
+        return []  # The request's cost is the sum over all its tasks.
     retained |= {row.number for row in request if row.is_part_of_caller() and row.caller in retained}
     return [row for row in newest_first if row.number not in retained]
 
@@ -277,20 +276,18 @@ def _rounded_up(at: float) -> float:
 
 @cache
 def _lock_due(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks the next page of `task_deletions` rows whose check time has passed.
-
-    It uses SKIP LOCKED, so concurrent processes get different rows.
-    """
+    """Build the query that locks the next batch of `task_deletions` rows that are due to be checked."""
     deletions = tables.deletions
     order = (deletions.c.check_at, deletions.c.number)
     after = sa.tuple_(sa.bindparam("check_at", type_=sa.Double), sa.bindparam("number", type_=sa.BigInteger))
     rows = sa.select(*order).where(sa.tuple_(*order) > after, order[0] <= sa.bindparam("until", type_=sa.Double))
+    # With SKIP LOCKED, concurrent processes get different rows.
     return rows.order_by(*order).limit(PAGE_ROWS).with_for_update(skip_locked=True)
 
 
 @cache
 def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa.Select[Any]:
-    """Build the query that reads an `EarlyDeletionRow` for each task whose value in `column` is in `:numbers`."""
+    """Build the query that reads the columns needed to decide whether the given tasks can be deleted."""
     tasks = tables.tasks
     inbox = tables.inbox
     outbox = tables.outbox
@@ -299,6 +296,7 @@ def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa
         *tasks.c["number", "queue", "state", "ended_at", "fence", "keep", "max_attempts", "caller", "budget_usd"],
         *tasks.c["received_at", "claimed_at"],
         function_name(tables),
+        sa.exists().where(tables.costs.c.root == tasks.c.number).label("has_costs"),
         waiting_since(tables).label("waiting_since"),
         *inbox.c["parent", "root"],
         outbox.c.recipient,

@@ -111,14 +111,14 @@ class ScheduleRepository(Repository):
         candidates = (
             select_schedules(table).where(table.c.paused.is_(None), table.c.skipped >= skips_min).order_by(table.c.name)
         )
-        blocked_by_overlap = []
+        blocked = []
         for row in self.fetch(ScheduleRow, candidates):
             since = [skip for skip in _skips(row) if skip.reason == OVERLAP and skip.last_at > (row.last_at or 0)]
             is_many = sum(skip.count for skip in since) >= skips_min
             has_lasted = is_many and since[-1].last_at - since[0].first_at >= SKIPPING_SECONDS_MIN
             if not row.overlap and has_lasted and self._is_open(row.last_task_id):
-                blocked_by_overlap.append(_schedule(row, self._question(row)))
-        return blocked_by_overlap
+                blocked.append(_schedule(row, self._question(row)))
+        return blocked
 
     def ahead(self, now: float) -> list[ScheduleRow]:
         """Return the schedules whose next run time is too far in the future, because the clock was set back."""

@@ -88,12 +88,12 @@ class Chores:
 
     @untraced()
     def _repeat(self, has_ended: threading.Event) -> None:
-        self._sweep_if_due()  # The previous process may have exited before its sweep was due.
+        self._sweep_if_due(has_ended)  # The previous process may have exited before its sweep was due.
         while not has_ended.wait(min(self._fire_at, self.sweep_at) - self._now() + MARGIN_SECONDS):
             self.fire_if_due()
-            self._sweep_if_due()
+            self._sweep_if_due(has_ended)
 
-    def _sweep_if_due(self) -> None:
+    def _sweep_if_due(self, has_ended: threading.Event) -> None:
         if self._now() < self.sweep_at:
             return
         try:
@@ -102,11 +102,21 @@ class Chores:
             pass
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
-        if self.purges:
-            self.purge()
-        elif self.deletes_early:
-            self.delete_early()
         self.sweep_at = self._now() + SWEEP_SECONDS
+        if self.purges or self.deletes_early:
+            self._delete_between_firings(has_ended)
+        if self.purges and not has_ended.is_set():
+            self.purge()
+
+    def _delete_between_firings(self, has_ended: threading.Event) -> None:
+        """Delete the tasks whose `keep` has expired, and stop in between whenever a schedule is due."""
+        while not has_ended.is_set() and self._now() < self.sweep_at:
+            seconds = min(max(self._fire_at - self._now(), MARGIN_SECONDS), PURGE_SECONDS_MAX)
+            until = time.monotonic() + seconds
+            self.delete_early(seconds)
+            if time.monotonic() < until:
+                return
+            self.fire_if_due()
 
     @untraced()
     def purge(self) -> None:
@@ -122,11 +132,11 @@ class Chores:
             logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)
 
     @untraced()
-    def delete_early(self) -> None:
+    def delete_early(self, seconds_max: float = PURGE_SECONDS_MAX) -> None:
         """Delete ended tasks whose `keep` option has expired, spending at most a few seconds."""
         if self._queue.runtime.is_service:
             return
-        until = time.monotonic() + PURGE_SECONDS_MAX
+        until = time.monotonic() + seconds_max
         try:
             delete_early(database_runtime(self._queue).transactions, self._queue.settings, until=until)
         except NO_ANSWER:

@@ -1,4 +1,4 @@
-"""Warns about task functions whose tasks would expire before all their attempts could run (clause 4.19)."""
+"""Check at a worker's start that the time limits of its task functions can be met (clauses 4.19 and 8.22)."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from recovery.app import FunctionRoutes, Route
+from recovery.app import App, FunctionRoutes, Route
+from recovery.errors import Misconfigured
 from recovery.model.durations import span
-from recovery.model.options import EXPIRES_IN
+from recovery.model.options import EXPIRES_IN, KEEP_SECONDS_MIN, OPTIONS
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
 from recovery.storage.settings import Backoff, checked_backoff
@@ -34,6 +35,17 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
                 f"The {function.max_attempts} attempts of {function.name} cannot fit before its deadline: the waits "
                 f"between them take up to {span(longest_seconds)}, but its tasks expire after {span(expires_in)}. "
                 "Raise its expires_in, or lower its max_attempts or backoff."
+            )
+
+
+def check_keep(queue: Queue, app: App) -> None:
+    """Raise Misconfigured if a function's `keep` exceeds the retention, because every send of it would then fail."""
+    retention_seconds = queue.settings.retention_seconds
+    for name, function in () if queue.runtime.is_service else app.tasks.items():
+        if OPTIONS["keep"].rule.check(function._defaults.get("keep") or KEEP_SECONDS_MIN, "keep") > retention_seconds:
+            raise Misconfigured(
+                f"The keep of {name} is longer than this worker's retention, which is {span(retention_seconds)}. "
+                "Lower keep, or raise --retention."
             )
 
 

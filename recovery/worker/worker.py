@@ -29,7 +29,7 @@ from recovery.storage.forks import is_patched
 from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
-from recovery.worker.deadlines import check_deadlines
+from recovery.worker.deadlines import check_deadlines, check_keep
 from recovery.worker.execution.attempt import INTERRUPT, Attempt, Ending, Interruption, Outcome, Stuck
 from recovery.worker.execution.completer import store_endings
 from recovery.worker.execution.gate import check_guards, guarded
@@ -126,6 +126,7 @@ class Worker(FormerWorkerMethods):
         check_guards(queue, callees, approval_valid_seconds)
         check_sessions(queue, callees)
         check_deadlines(queue, routes)
+        check_keep(queue, self.app)
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._install_overrides()
         self.queues = self.execution_state.queues

@@ -6,7 +6,7 @@ import time
 import pytest
 from typer.testing import CliRunner
 
-from recovery import App, InvalidEnvelope, ManualClock, Message, NotFound, Queue, WorkerSlots
+from recovery import App, InvalidEnvelope, ManualClock, Message, NotFound, Queue, WorkerSlots, report_cost
 from recovery.cli.app import app as command_line
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread
@@ -270,3 +270,14 @@ def test_8_22_repeated_deletions_leave_no_growing_record(queue, stored_after):
             counts.add(connection.exec_driver_sql("SELECT count(*) FROM journal").scalar())
     assert len(counts) == 1
     assert fences == [1, 2, 3, 4, 5]
+
+
+def test_8_22_a_request_that_stays_keeps_its_whole_cost(queue, stored_after):
+    app = App(defaults=SHORT)
+    summarize = app.task(name="summarize")(lambda: report_cost(2.0))
+    order = app.task(name="order", steps=True)(lambda task: task.call(summarize.message()))
+    task_id = queue.send(order.using(message_id="order-7").message()).task_id
+    run_claimable(queue, app)
+    assert len(stored_after(600)) == 2
+    assert "$2.00" in str(queue.explain(task_id))
+    assert stored_after(4 * DAY) == set()

@@ -14,6 +14,7 @@ from recovery.cli.app import app as command_line
 from recovery.handlers import Retry
 from recovery.testing import run_claimable
 from recovery.worker import Worker
+from tests.plugins.commands import on_sqlite
 from tests.plugins.service import ApiInThread
 
 request_id = ContextVar("request_id")
@@ -205,6 +206,24 @@ def test_4_36_with_warn_a_typed_dict_is_converted_and_keeps_undeclared_keys(queu
     task_id = queue.send("default", {"recovery:function": "bill", "first": line, "others": [line]}).task_id
     run_claimable(queue, app)
     assert queue.task(task_id).result == [["75", "new"]] * 2
+    typed = line | {"price": Decimal(25)}
+    assert bill.message(typed, [typed]).payload == queue.task(task_id).payload
+
+
+def test_4_35_a_task_that_carries_no_value_does_not_see_the_surrounding_one(queue):
+    app = App(carry=[request_id])
+    task_id = queue.send(app.task(name="look")(lambda: request_id.get("unset")).message()).task_id
+    token = request_id.set("r-7")
+    run_claimable(queue, app)
+    request_id.reset(token)
+    assert queue.task(task_id).result == "unset"
+
+
+def test_8_22_a_worker_refuses_a_keep_that_exceeds_its_retention(queue):
+    app = App(defaults={"keep": "45d"})
+    app.task(name="mail")(lambda: None)
+    with pytest.raises(Misconfigured, match="keep of mail is longer than this worker's retention"):
+        Worker(queue, app)
 
 
 def test_a_group_of_retries_is_not_permanent(queue):
@@ -275,3 +294,22 @@ def test_13_12_a_schedule_can_change_between_an_interval_and_cron(queue, clock, 
 def test_13_12_a_wrong_interval_is_refused(options):
     with pytest.raises(Misconfigured, match="every"):
         App().task(name="poll", **options)(lambda: None)
+
+
+CRASHING_APP = """
+import contextvars, os, recovery
+
+app = recovery.App(carry=[contextvars.ContextVar("request_id")])
+app.task(name="crash")(lambda: os.kill(os.getpid(), 9))
+"""
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_4_35_the_log_of_a_crash_has_the_carried_values(command):
+    (command.folder / "jobs.py").write_text(CRASHING_APP)
+    with Queue.open(command.url, principal="shop") as queue:
+        queue.send(Message("default", {"recovery:function": "crash"}, max_attempts=1, carried={"request_id": "r-7"}))
+    log = command.run("work", "--app", "jobs:app", "--drain", "--log-format", "json").err
+    (record,) = [json.loads(line) for line in log.splitlines() if "SIGKILL" in line and "task_id" in line]
+    assert record["request_id"] == "r-7"

@@ -35,6 +35,14 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
             yield from dropped_fields(item, member)
 
 
+def restore_dropped_keys(plain: Any, value: Any) -> bool:
+    """Put the keys that a `TypedDict` does not declare back into a parsed value. Return whether there were any."""
+    dropped = [(name, item, owner) for name, item, owner in dropped_fields(plain, value) if isinstance(owner, dict)]
+    for name, item, owner in dropped:
+        owner[name] = item
+    return bool(dropped)
+
+
 def is_field_name(key: object) -> bool:
     """Return whether a payload key looks like a Python identifier and not like user data. Such a key is safe to log."""
     return isinstance(key, str) and key.isidentifier() and is_text_key(key)

@@ -16,10 +16,13 @@ from recovery.errors import InvalidEnvelope
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, type_name
 from recovery.model.encoding.comparison import Change, changes, first_difference, located
 from recovery.model.encoding.conversion import Conversion, LooseConversion
+from recovery.model.encoding.unknown_fields import restore_dropped_keys
 from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUES_MAX, encoded_json
 
 
-def plain_argument(value: Any, reader: Reader, name: str, function_name: str) -> tuple[Any, list[Change]]:
+def plain_argument(
+    value: Any, reader: Reader, name: str, function_name: str, *, keeps_keys: bool
+) -> tuple[Any, list[Change]]:
     """Convert an argument to a JSON value. Raises InvalidEnvelope unless the worker would get back an equal value.
 
     Also return a list of minor losses, such as a dropped time zone, so that the caller can warn about them.
@@ -30,7 +33,10 @@ def plain_argument(value: Any, reader: Reader, name: str, function_name: str) ->
     if (refusal := _json_refusal(plain, subject)) and _json_refusal(plain := reader.dump(value), subject):
         raise _unserializable_error(value, name, subject, refusal)
     try:
-        changed = list(changes(value, reader.read(plain)))
+        arriving = reader.read(plain)
+        if keeps_keys:  # The worker restores the undeclared keys of a TypedDict.
+            restore_dropped_keys(plain, arriving)
+        changed = list(changes(value, arriving))
     except MismatchError as mismatch:
         problem = _mismatch_problem(value, reader.annotation, name, mismatch)
     else:

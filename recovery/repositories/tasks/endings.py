@@ -250,7 +250,7 @@ class EndingRepository(Repository):
 
     def pass_keys(self, names: Collection[str]) -> None:
         """Unblock the next task for each key, if the task that held the key has ended."""
-        if holders := KeyRepository(self.unit).log_new_output(names):
+        if holders := KeyRepository(self.unit).pass_on(names):
             self.unit.new_holders.update(holders)
             NewRetryRepository(self.unit, self.cancel_calls_of_ended).continue_unblocked(holders)
 

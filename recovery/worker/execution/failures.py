@@ -96,7 +96,7 @@ class Failures:
 
         The task's payload is loaded from the database.
         """
-        self._late.append(Failure(error, _with_message(self._queue, claim)))
+        self._late.append(Failure(error, with_message(self._queue, claim)))
 
     def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
         """Queue a call of the `on_failure` hooks for each task that failed because its cost budget was spent."""
@@ -115,7 +115,7 @@ class Failures:
                 yield self._late.popleft()
 
 
-def _with_message(queue: Queue, claim: Claim) -> Claim:
+def with_message(queue: Queue, claim: Claim) -> Claim:
     """Return a claim with its task's payload and options loaded from the database.
 
     If they cannot be loaded, return the claim unchanged.

@@ -31,6 +31,7 @@ from recovery.storage.forks import is_patched
 from recovery.worker import metrics
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 from recovery.worker.execution.completer import store_endings
+from recovery.worker.execution.failures import with_message
 from recovery.worker.execution.slots import FAILURES_MAX
 from recovery.worker.execution.state import log_outcomes
 from recovery.worker.loop import NO_ANSWER, logger
@@ -277,6 +278,11 @@ class WorkerPool:
         ]
         # Import the App before logging, because the import configures its logging. Its failure hooks are called below.
         app = self._load(queue) if self._config.is_app and failures else None
+        if isinstance(app, App) and app.database.carry:  # The dead process could not pass these values on.
+            claims = [with_message(queue, claim) for claim, _ in ended]
+            outcomes = [
+                replace(outcome, carried=claim.carried) for outcome, claim in zip(outcomes, claims, strict=True)
+            ]
         log_outcomes(outcomes)
         if isinstance(app, App) and app.has_failure_hooks():
             call_failure_hooks(self._new_worker(queue, 1), failures)

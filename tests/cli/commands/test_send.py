@@ -166,3 +166,10 @@ def test_a_wrong_flag_sends_nothing(command, flags, text):
     assert ran.code == 2
     assert text in " ".join(ran.err.split())
     assert command.counts().received == 0
+
+
+@on_sqlite
+def test_a_file_cannot_be_awaited_with_keep(command):
+    ran = command.run("send", "--as", "me", "--keep", "1m", "--wait", stdin=line("a"))
+    assert ran.code == 2
+    assert "--wait or --keep" in " ".join(ran.err.split())
