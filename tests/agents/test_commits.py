@@ -524,7 +524,7 @@ def test_15_22_a_projects_default_for_pythonpath_applies(shop, monkeypatch):
     assert shop.task(script, check="sh check.sh").state == "done"
 
 
-def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop, caplog):
+def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop):
     (shop.folder / "node_modules").mkdir()
-    shop.task(f"echo node_modules >> .gitignore; ln -s {shop.folder}/node_modules .", check="true")
-    assert "node_modules is a link into your own checkout" in caplog.text
+    task = shop.task(f"echo node_modules >> .gitignore; ln -s {shop.folder}/node_modules .", check="true")
+    assert "node_modules is a link into your own checkout" in shop.queue.logs(task.task_id).output
