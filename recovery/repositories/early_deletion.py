@@ -213,6 +213,9 @@ class EarlyDeletionRepository(Repository):
         ended = [request for request in self._read_requests(roots) if all(row.ended_at is not None for row in request)]
         numbers = [row.number for request in ended for row in request]
         locked = self._lock(self.tables.tasks, numbers) & self._lock(self.tables.outbox, numbers)
+        # Another process may have some of these tasks in its own batch. Waiting for it could deadlock.
+        scheduled = {row.number for request in ended for row in request if row.has_own_id is not None}
+        locked -= scheduled - self._lock(self.tables.deletions, sorted(scheduled))
         # Read the rows again, because `continue_task` or `replay` may have changed them before they were locked.
         requests = self._read_requests([request[0].number for request in ended])
         return {request[0].number: request for request in requests if all(row.number in locked for row in request)}

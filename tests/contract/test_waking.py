@@ -139,6 +139,7 @@ def test_9_12_one_connection_listens_and_may_be_cut(queue, open_queue, database_
             for _ in range(3):
                 stack.enter_context(open_queue(clock=None).runtime.watch_tasks(["idle"], lambda: None))
             settle(queue)
+            wait_for(lambda: len(listeners()) == 1)  # A poll on a pooled connection can look like a listener.
             (first,) = listeners()
             claim_after(queue, cut_and_send)
             wait_for(lambda: set(listeners()) - {first})

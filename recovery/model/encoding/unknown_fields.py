@@ -37,10 +37,14 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
 def restore_dropped_keys(plain: Any, value: Any) -> bool:
     """Put the keys that a `TypedDict` does not declare back into a parsed value. Return whether there were any."""
-    dropped = [(name, item, owner) for name, item, owner in dropped_fields(plain, value) if isinstance(owner, dict)]
+    dropped = [(name, item, owner) for name, item, owner in dropped_fields(plain, value) if _has_text_keys(owner)]
     for name, item, owner in dropped:
         owner[name] = item
     return bool(dropped)
+
+
+def _has_text_keys(value: object) -> bool:
+    return isinstance(value, dict) and all(type(key) is str for key in value)
 
 
 def is_field_name(key: object) -> bool:
