@@ -21,7 +21,10 @@ RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """Counts how many operations with an unknown outcome turned out to be stored, and how many did not."""
+    """Counts the calls whose caller never learned whether they succeeded, for example because it was killed.
+
+    According to the final tables, `done` of these calls took effect, and `not_done` did not.
+    """
 
     done: int
     not_done: int

@@ -119,10 +119,10 @@ class Evidence:
         return dict(sorted(claims.items()))
 
     def was_put_off_again(self, key: ClaimKey) -> bool:
-        """Return whether a claim is missing from the journal only because its task was postponed repeatedly.
+        """Return whether a claim is missing from the task's stored history for a legitimate reason.
 
-        When a paused function's task is claimed and postponed several times in a row, the journal keeps only the last
-        claim.
+        While a task function is paused, workers repeatedly claim its tasks and put them back. The history keeps only
+        the last claim of such a series.
         """
         later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
@@ -144,7 +144,10 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The claims that the recorded calls of `queue.resume()` may have created."""
+        """The stored claims that can be explained by a recorded call of `queue.resume()`.
+
+        This is not certain for every claim, because a call whose response was lost may still have created one.
+        """
         keys = set()
         for call in self.named("resume"):
             # Include calls that raised Fenced. A call whose response was lost is retried, and the retry can fail
@@ -168,9 +171,9 @@ class Evidence:
 
     @cached_property
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
-        """The recorded operations that could have created, finished or cancelled each task.
+        """The recorded operations that can explain why a task was created, finished or cancelled.
 
-        The keys are pairs of a task id and one of `received`, `done` and `cancelled`.
+        They are keyed by `(task_id, change)`, where `change` is "received" (created), "done" or "cancelled".
         """
         requests = defaultdict(list)
         for call in self.named("receive", "cancel", "answer", "handle", *FINISHING):
@@ -192,7 +195,11 @@ class Evidence:
         return task_ids
 
     def _cancelled_by(self, call: Operation) -> list[str]:
-        """Return the ids of the tasks that may have been cancelled by sending a message with the `if_open` option."""
+        """Return the ids of the tasks whose cancellation can be explained by a recorded send with the `if_open` option.
+
+        With "skip" or "unique", the only candidate is the new task itself. Otherwise they are the tasks that it
+        replaced.
+        """
 
         def sender_queue_and_key(task_id: str) -> tuple[object, ...]:
             task = self.task_by_id[task_id]
@@ -259,7 +266,7 @@ def subject_of(call: Operation) -> str:
 
 
 def claim_key(call: Operation) -> ClaimKey:
-    """Return the key of the claim that was passed to an operation."""
+    """Return the `ClaimKey` that identifies the claim which a recorded call, such as `finish(claim)`, received."""
     return ClaimKey(subject_of(call), call.asked["task_id"], call.asked["fence"])
 
 

@@ -22,7 +22,10 @@ def recovery_clock() -> ManualClock:
 
 @pytest.fixture
 def recovery_queue(recovery_clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
-    """An empty queue with the principal `test`. `Queue.open()` and the `send` of task functions use it too."""
+    """An empty queue in a temporary database, which acts as the user `test`.
+
+    During the test, `Queue.open()` without a URL and `my_task.send()` also use this database.
+    """
     with temporary_queue(clock=recovery_clock) as queue:
         url = url_of(queue)
         open_queue = Queue.open

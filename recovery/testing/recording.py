@@ -138,7 +138,11 @@ class RecordedQueue(Recorded):
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
     def inspect(self) -> None:
-        """Record any tasks that are wrongly suspended or blocked, before periodic maintenance repairs them."""
+        """Look for tasks that wait without a reason or fail to wait, and write them to the history file.
+
+        An example is a task that is still suspended after all its child tasks have ended. Periodic maintenance repairs
+        such tasks, so the final tables would not reveal them.
+        """
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)
         self.note(

@@ -43,8 +43,9 @@ def redirect(
 ) -> Iterator[Queue]:
     """Make a queue or an App use a test's engine or connection during a `with` block, and yield the `Queue`.
 
-    Missing tables are created, and `empty=True` deletes their rows first. Task functions also send their tasks to the
-    test's database. If the connection is in a transaction, nothing is committed.
+    The queue's tables are created if they are missing. Pass `empty=True` to delete any rows that they already contain.
+    Task functions also send their tasks to the test's database. If the connection is in a transaction, nothing is
+    committed.
 
     The redirected queue uses a `ManualClock`. `run_claimable` and `run_request` then run one handler at a time, in the
     test's own thread.

@@ -52,7 +52,7 @@ def acknowledged_is_stored(run: Evidence) -> Findings:
 
 
 def task_has_inbox(run: Evidence) -> Findings:
-    """Check that every message has exactly one task and vice versa, and that each task id is correct [2.9]."""
+    """Check that messages and tasks match one to one, and that a task id hashes its sender and message id [2.9]."""
     for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
         yield f"task {task_id}", "only one of message and task is stored"
     for task_id, message in run.message_by_id.items():
@@ -107,7 +107,7 @@ def reply_bytes_never_change(run: Evidence) -> Findings:
 
 
 def fence_handed_out_once(run: Evidence) -> Findings:
-    """Check that no two claims on the same task or reply have the same fence [3.4]."""
+    """Check that no two claims on the same task or reply got the same fencing token [3.4]."""
     for key, count in Counter(grant.key for grant in run.grants).items():
         if count > 1:
             yield key.name, f"fence {key.fence} was given {count} times"
@@ -118,7 +118,7 @@ def _successive_claims(run: Evidence) -> Iterator[tuple[ClaimKey, ClaimKey]]:
 
 
 def fences_increase(run: Evidence) -> Findings:
-    """Check that a later claim on a task or reply has a higher fence than an earlier one [3.4]."""
+    """Check that each claim on a task or reply has a higher fencing token than the claims before it [3.4]."""
     for before, after in _successive_claims(run):
         if run.stored_claims[after]["claimed_at"] < run.stored_claims[before]["claimed_at"] - CLOCK_SECONDS:
             yield after.name, f"fence {after.fence} is older than fence {before.fence}"
@@ -127,7 +127,7 @@ def fences_increase(run: Evidence) -> Findings:
 def leases_never_overlap(run: Evidence) -> Findings:
     """Check that a task or reply is not claimed again while its previous lease is still valid [3.2, 4.3].
 
-    The rule does not apply if the previous owner gave up or resumed the claim.
+    An earlier claim is allowed if the previous worker gave up its claim, or replaced it by calling `queue.resume()`.
     """
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
@@ -171,7 +171,10 @@ def attempts_in_bounds(run: Evidence) -> Findings:
 
 
 def hops_in_bounds(run: Evidence) -> Findings:
-    """Check that a task was not run if its message had reached the limit on forwarding hops."""
+    """Check that no task ran if it was nested `max_hops` or more levels deep.
+
+    A message's `hops` field is that depth: a child task has one more hop than its parent.
+    """
     for task_id, message in run.message_by_id.items():
         state = run.task_by_id.get(task_id, {}).get("state")
         if message["hops"] >= run.max_hops and state not in ("hop_limit", "expired"):
@@ -249,7 +252,7 @@ def no_other_error(run: Evidence) -> Findings:
 
 
 def journal_replays(run: Evidence) -> Findings:
-    """Check that the journal lists every claim of a task, with no gaps between their fence numbers [3.4, 8.3]."""
+    """Check that a task's stored history omits no claim: their fencing tokens must be consecutive [3.4, 8.3]."""
     # After a purge or a restore, the fences of new tasks begin higher.
     first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:

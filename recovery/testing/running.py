@@ -264,7 +264,8 @@ class _RequestState(_DrainingState):
 class _DrainingWorker(Worker):
     """The worker that runs handlers in tests.
 
-    If the queue was redirected to a test's connection, the worker leaves that connection alone while a handler runs.
+    After `redirect`, the worker and its handlers can share the test's one connection. The worker then runs one task at
+    a time and renews no leases, so that it never uses the connection concurrently with a handler.
     """
 
     _state_class = _DrainingState
@@ -288,7 +289,10 @@ class _DrainingWorker(Worker):
         return None
 
     def _on_signal(self, number: int, _frame: object) -> None:
-        """Terminate the process with the signal's default action, so that a hanging handler cannot block the exit."""
+        """Handle a stop signal such as SIGTERM by terminating the test process at once.
+
+        A graceful stop would wait for the running handler, which may be hanging.
+        """
         signal.signal(number, signal.SIG_DFL)
         signal.raise_signal(number)
 

@@ -40,7 +40,11 @@ class QueueRows:
 
 @dataclass(frozen=True, slots=True)
 class ReceiverRows:
-    """A snapshot of a receiver's database: its receipts, and the reply ids in the application's own table, if any."""
+    """A snapshot of the database of a receiver, the program to which replies are delivered.
+
+    - `receipts`: one row for each reply that the receiver accepted.
+    - `own_effects`: the reply ids in the application's own table of processed replies, or None if it has no such table.
+    """
 
     receipts: list[Row]
     own_effects: list[str] | None = None

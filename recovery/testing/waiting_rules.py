@@ -31,7 +31,11 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 
 def waits_for_something(run: Evidence) -> Findings:
-    """Check that tasks are suspended exactly when they have open child tasks, and that one task holds each key."""
+    """Check that no task waits without a reason, or fails to wait when it should.
+
+    A task must be suspended exactly when it has an open child task. Open tasks with the same key run one at a time, so
+    all but one of them must be blocked.
+    """
     yield from stranded(run.queue.tasks)
     # Also check snapshots from during the run, because the sweep repairs a lost wake-up before the final tables are
     # read.

@@ -109,7 +109,10 @@ class Chores:
             self.purge()
 
     def _delete_between_firings(self, has_ended: threading.Event) -> None:
-        """Delete the tasks whose `keep` has expired, and stop in between whenever a schedule is due."""
+        """Delete the ended tasks whose `keep` time has expired, without delaying scheduled tasks.
+
+        Whenever a schedule is due, the deletion pauses so that the schedule's task can be sent.
+        """
         while not has_ended.is_set() and self._now() < self.sweep_at:
             seconds = min(max(self._fire_at - self._now(), MARGIN_SECONDS), PURGE_SECONDS_MAX)
             until = time.monotonic() + seconds

@@ -39,7 +39,11 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
 
 
 def check_keep(queue: Queue, app: App) -> None:
-    """Raise Misconfigured if a function's `keep` exceeds the retention, because every send of it would then fail."""
+    """Raise Misconfigured if a task function asks to keep its ended tasks for longer than the queue keeps any task.
+
+    This compares the function's `keep` option with the `retention_seconds` setting. If `keep` were longer, every
+    attempt to send one of the function's tasks would fail.
+    """
     retention_seconds = queue.settings.retention_seconds
     for name, function in () if queue.runtime.is_service else app.tasks.items():
         if OPTIONS["keep"].rule.check(function._defaults.get("keep") or KEEP_SECONDS_MIN, "keep") > retention_seconds:

@@ -25,13 +25,14 @@ QUESTIONS_SECONDS: Final = PAUSE_SECONDS / 2
 
 
 class Dispatcher(Loop):
-    """Delivers a queue's replies to a receiver, either for all recipients or only for the given `recipients`.
+    """Delivers replies, the records of how tasks ended, by passing each one to `receiver`.
 
-    The `report` callback is called after each delivery.
+    Each reply is addressed to a name, its recipient. Pass `recipients` to deliver only the replies for those names. The
+    `report` callback is called after each delivery.
 
-    With `questions=True`, the dispatcher also notifies the recipients of their open questions. Each notice contains a
-    link that begins with `page_url`. The receiver gets a notice like a reply, with an id that begins with `question:`.
-    A dispatcher that connects through the HTTP service delivers only notices.
+    With `questions=True`, `receiver` also gets a notice for each unanswered question to one of the `recipients`. A
+    notice is delivered in the same way as a reply, but its id begins with `question:`. It contains a link that begins
+    with `page_url`. A dispatcher that connects through the HTTP service delivers only notices.
     """
 
     def __init__(

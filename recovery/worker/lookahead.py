@@ -53,7 +53,10 @@ class _Code:
 
 @contextmanager
 def stopping_after_steps(package: str, stop: Callable[[], object]) -> Iterator[None]:
-    """Monitor a handler's function calls in this thread, and stop the handler once it can reach no further step."""
+    """During a dry run, call `stop` before the handler calls any function that comes after its last workflow step.
+
+    Such a function may have side effects. Only calls in this thread and inside the `with` block are monitored.
+    """
 
     # `package` is the handler's top-level package. Its modules count as user code.
     def is_user_code(frame: FrameType) -> bool:

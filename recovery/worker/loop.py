@@ -96,7 +96,7 @@ class Lifecycle:
         """
 
     def exit_at_second_signal(self, number: int) -> None:
-        """Exit the process immediately if a stop signal arrives more than a second after the stop began.
+        """Exit the process immediately if a stop signal, such as a second Ctrl-C, arrives during a graceful stop.
 
         Signal handlers must call this method before they call `stop()`.
         """

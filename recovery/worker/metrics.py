@@ -72,7 +72,10 @@ class AttemptPipe:
             write_lines(self._write_end, (f"{line}\n".encode() for line in lines))
 
     def count_into(self, registry: Any) -> None:
-        """Read outcomes from the pipe forever, and record them as metrics in the Prometheus `registry`."""
+        """Read the task outcomes that the worker processes send, and count them in the Prometheus `registry`.
+
+        This runs forever, in a thread of the process that serves the metrics.
+        """
         from prometheus_client import Counter, Histogram, Summary
 
         attempts = Counter("recovery_attempts", "Attempts by outcome.", ["queue", "outcome"], registry=registry)
@@ -138,9 +141,10 @@ def serve(
 
 
 def check(address: str) -> None:
-    """Raise Misconfigured if the metrics server could not start on the given address.
+    """Validate a metrics address by starting a server on it. Raises Misconfigured if that is impossible.
 
-    The check binds the port, which stays open until this process exits.
+    A port that is already in use is not an error. The server is never shut down, so it occupies the port until this
+    process exits.
     """
     _serve_if_port_is_free(address, _new_registry(), seconds=0)
 

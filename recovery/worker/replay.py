@@ -131,7 +131,8 @@ class Replay:
     def take(self, step: Step) -> list[StepItem]:
         """Return the stored results of a workflow step, blocking this thread while they are loaded.
 
-        The list is empty for a `task.once()` step that has not run yet.
+        The list has one item, or one for each child task of a `task.call_all()` step. It is empty for a `task.once()`
+        step that has not run yet.
         """
         with self.guarded():
             for future in self.look_up(step):
@@ -156,7 +157,10 @@ class Replay:
             yield from self._load_large_values(step.items)
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
-        """Start a workflow step that has no stored result at the current position."""
+        """Start a workflow step that this task has not taken before.
+
+        A `task.once()` step that has to run is recorded as started. Any other step suspends the task.
+        """
         wanted = step.wanted
         number = stored.next_number
         if wanted.name is not None:
@@ -262,7 +266,11 @@ class Replay:
                 self._stored.reach_end()
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
-        """Return the annotations to store about the handler's steps, such as which of them were cleanup steps."""
+        """Return remarks about the handler's workflow steps, to be stored with the attempt's outcome.
+
+        For example, a remark can mark a step as a cleanup: the handler took it while handling the exception that ended
+        the attempt. That affects whether a retry repeats the step.
+        """
         notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
             self._warn(warnings)
@@ -291,7 +299,8 @@ class Replay:
     def skip_stored(self) -> list[list[StepItem]]:
         """Return all of the task's stored steps and skip past them, so that the next step is a new one.
 
-        Coding agents use this, because they resume their saved session instead of replaying their steps.
+        This is for handlers that run an AI coding agent. The agent continues its saved conversation instead of starting
+        from the top, so it never repeats its earlier steps.
         """
         with self.guarded():
             for future in self._load():
@@ -310,7 +319,10 @@ class Replay:
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Record an error as the attempt's failure, and raise Suspended to stop the handler."""
+        """Fail the attempt with the given error, without letting the handler catch that error.
+
+        The error is saved for the worker, and `Suspended` is raised in its place to unwind the handler.
+        """
         if self.error is None and self.waits_for is None:
             self.error = error
         # The handler must not see the error itself, or it could branch on something that a replay cannot reproduce.
@@ -318,7 +330,11 @@ class Replay:
 
     @contextmanager
     def guarded(self, *, is_users_code: bool = False) -> Iterator[None]:
-        """Stop the handler if the step code inside this `with` block raises any exception."""
+        """Wrap the execution of a workflow step, so that an error in the `with` block fails the attempt.
+
+        The error is saved for the worker, and `Suspended` is raised in its place to unwind the handler. The block does
+        not run if an earlier step failed or has to wait.
+        """
         if self.error is not None or self.waits_for is not None or self._has_ended:
             raise handlers.Suspended
         try:
@@ -439,6 +455,6 @@ def _has_all_values(items: Sequence[StepItem]) -> bool:
 
 
 def _retry_argument(claim: Claim) -> str:
-    """Return the task id to show in a suggested `recovery retry` command."""
+    """Return the `ID` for an error message that advises the user to run `recovery retry ID` for this task."""
     # A child task can only be retried through its root request. Its claim lacks that id, so use a placeholder.
     return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]

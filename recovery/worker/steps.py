@@ -91,9 +91,9 @@ class _BaseSteps:
     def named(self, name: str) -> Self:
         """Give the next step a name: `task.named(f"pay {person}").call("pay", payload)`.
 
-        A named step is matched to its stored result by name, not by position. So you can add and remove named steps
-        while requests are open, or loop over a list that changes. A name has 1 to 128 bytes, and must be unique within
-        a run.
+        A named step is matched to its stored result by name, not by position. So you can deploy code that adds or
+        removes named steps while workflows are unfinished, or loop over a list that changes. A name has 1 to 128 bytes,
+        and must be unique within one call of the handler.
         """
         steps = copy(self)
         steps._name = "" if name is None else name

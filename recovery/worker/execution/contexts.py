@@ -40,9 +40,10 @@ async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt:
 
 
 def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Simulate a failing handler by raising an exception inside the `App.around` context managers.
+    """Enter the `App.around` context managers, raise `error` inside them, and return the context variables they set.
 
-    Return the context variables that those context managers set.
+    This is for a task that failed without running in this process, for example because another process crashed. The
+    context managers and the `on_failure` hooks then see that failure as if the handler had raised it here.
     """
     variables = copy_context()
     with suppress(Exception), ExitStack() as stack:
@@ -57,9 +58,9 @@ def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseExcepti
 
 
 async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Simulate a failing async handler by raising an exception inside the `App.around` context managers.
+    """Raise `error` inside the `App.around` context managers of an async handler. See `pass_through`.
 
-    Return the context variables that those context managers set.
+    Return the context variables that they set, for use by the `on_failure` hooks.
     """
     variables = copy_context()
     with suppress(Exception):
@@ -74,7 +75,7 @@ async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error:
 
 
 def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:
-    """Log the exceptions from `App.around` context managers that would otherwise go unreported."""
+    """Log the exceptions that `App.around` context managers raised, unless reported as the task's failure."""
     errors, attempt.hook_errors = attempt.hook_errors, ()
     for error in errors:
         # `deciding` determined the attempt's outcome, so it is normally reported as the failure instead. A suspension

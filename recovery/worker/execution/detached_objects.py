@@ -32,7 +32,10 @@ class DetachedObjects:
             self._accept(state)
 
     def accept_copied(self, instances: Iterable[object]) -> None:
-        """Mark detached ORM objects as saved, because `Session.merge()` or a bulk save copied them into a session."""
+        """Stop treating the current changes to these detached ORM objects as lost writes.
+
+        Call this when `Session.merge()` or a bulk save copies the objects into a session, which will save the changes.
+        """
         for instance in instances if self._states else ():
             state: Any = sa.inspect(instance)
             self._accept(state)
@@ -41,14 +44,17 @@ class DetachedObjects:
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Mark detached ORM objects as saved if another session just flushed copies of them with the same changes."""
+        """Stop treating the changes to a detached ORM object as lost writes, if one of `copies` has the same changes.
+
+        `copies` are the objects being flushed by a session other than the task's own, such as a helper function's.
+        """
         by_key = {sa.inspect(copy).key: sa.inspect(copy) for copy in copies} if self._states else {}
         for state in self._states.copy() if by_key else ():
             if state.key in by_key and state.object is not None and _has_changes_of(by_key[state.key], state):
                 self._accept(state)
 
     def accept_all(self) -> None:
-        """Ignore all changes to detached ORM objects so far, because the task function deliberately rolled back."""
+        """Stop treating any changes so far as lost writes, because the task function discarded them with a rollback."""
         for state in self._states.copy():
             self._accept(state)
 

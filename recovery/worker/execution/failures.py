@@ -49,9 +49,10 @@ class Failures:
         self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Decide whether to call the `on_failure` hooks before an attempt's outcome is stored.
+        """Decide whether to call the `on_failure` hooks for a handler that just ended.
 
-        Return the claim to pass to the hooks, or None if they should not be called now.
+        The outcome is not stored yet. Return the claim to pass to the hooks, or None if the attempt did not fail or
+        that is not yet known.
         """
         if ending.update is None:
             return None

@@ -1,4 +1,8 @@
-"""The checks that run before a task's handler is called: storing its `max_attempts`, and verifying its approval."""
+"""The database calls that some tasks need after they are claimed and before their handler is called.
+
+If the handler requires a person's approval, the worker verifies it. If the sender set no `max_attempts`, the worker
+writes the task function's own limit to the task's row, so that the limit applies even if the worker dies.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,10 @@ def _guarded_function(route: Route, person: str | None, valid_seconds: Duration 
 
 
 def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duration | None) -> None:
-    """Raise Misconfigured if the worker cannot request the approvals that its handlers require."""
+    """Raise Misconfigured if the worker's options for having a person approve its tasks are unusable.
+
+    For example, a worker needs a name of its own to ask for approval, and that name must differ from the approver's.
+    """
     people = sorted({callee.guard.person for callee in callees if callee.guard is not None})
     if not people:
         # This is the worker's `approval_valid_seconds` option.
@@ -72,14 +79,18 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
 
 
 def needs_gate(attempt: Attempt) -> bool:
-    """Whether the worker must check the task's approval or store its `max_attempts` before calling the handler."""
+    """Whether the task needs a person's approval, or its row still lacks its function's `max_attempts` limit.
+
+    If so, the worker must call `ending_at_gate` before the handler.
+    """
     return attempt.callee.guard is not None or _must_store_max_attempts(attempt)
 
 
 def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Run the checks that precede a handler: store the task's `max_attempts` and verify its approval, if needed.
+    """Prepare a claimed task to run: copy its function's `max_attempts` to its row and verify its approval, as needed.
 
-    Return None if the handler may run. Otherwise return the outcome to store for the task.
+    Return None if the handler may run. Otherwise, for example if the task is not approved yet, return the outcome to
+    store for the task.
     """
     problem = "The max_attempts of a task cannot be stored"
     try:

@@ -65,7 +65,10 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
-    """Yield callables that run each hook and then close any SQLAlchemy sessions that the hook used."""
+    """Yield a callable for each `on_failure` hook, followed by the `close` method of each SQLAlchemy session it used.
+
+    The caller must run each callable before it asks for the next one.
+    """
     for hook in hooks:
         sessions: set[Session] = set()
         token = _hook_sessions.set(sessions)
@@ -133,7 +136,10 @@ def has_connection(attempt: Attempt) -> bool:
 
 
 def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
-    """Whether the attempt's handler has an open transaction that may be on the given database."""
+    """Whether the attempt's handler has an open transaction on the given database. If in doubt, return True.
+
+    For example, any PostgreSQL transaction counts for a PostgreSQL URL, because the servers are not compared.
+    """
     # `url` is None if the worker connects through the HTTP service. In that case, any open transaction counts.
     return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))
 

@@ -26,10 +26,10 @@ FIRST_ERRORS_MAX: Final = 1_000
 
 
 class Spacing:
-    """Staggers the times at which delayed retries become claimable again.
+    """Spreads out the retries that a worker puts back in the queue while it has paused retries.
 
-    While a worker has paused retries, it still claims them and then releases them with a delay. Staggering limits the
-    time that the worker spends on this.
+    A worker cannot claim new tasks without also getting retries, so it puts each retry back with a delay. If they all
+    became claimable again at once, the worker would be busy claiming and releasing them instead of running new tasks.
     """
 
     # One instance is shared by all of a worker's paused queues and functions.
@@ -37,11 +37,17 @@ class Spacing:
     _reserved_until = -math.inf
 
     def measure(self, claim_seconds: float) -> None:
-        """Adjust the interval between delayed retries, based on how long it just took to claim one task."""
+        """Set the gap between two postponed retries in proportion to the time that one claim just took.
+
+        The slower the database, the less often the worker then has to claim such a retry and put it back.
+        """
         self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:
-        """Reserve and return the next free time at which a delayed retry may become claimable again."""
+        """Return the earliest time at which the next postponed retry may become claimable.
+
+        Each call returns a time that is at least `self.seconds` later than the previous one.
+        """
         self._reserved_until = max(self._reserved_until, now) + self.seconds
         return self._reserved_until
 
@@ -129,7 +135,7 @@ class Health:
         return len(self.failed_ids) >= pause_after
 
     def record_error(self, claim: Claim, error: str | None) -> None:
-        """Remember the error with which a task failed, so that a later decision to delay its retry can use it."""
+        """Remember a task's error, so that its retry is not held back by a pause that a different error caused."""
         # If a different error later pauses the retries, this task's retry is not delayed.
         self.first_errors[claim.task_id] = error
         if len(self.first_errors) > FIRST_ERRORS_MAX:

@@ -83,7 +83,11 @@ class SessionGuard:
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Stop monitoring the session. Fail the task permanently if its function tried to commit and then raised."""
+        """Stop monitoring the session.
+
+        The task function is not allowed to commit. If it tried to and then raised any exception, fail the task without
+        a retry.
+        """
         self._stop()
         # The function may have replaced the guard's error with its own exception, but a retry would only try to commit
         # again.
@@ -121,7 +125,7 @@ class SessionGuard:
             )
 
     def notice_flush(self, session: Session) -> None:
-        """Mark detached ORM objects as saved when another session flushes copies of them."""
+        """If another session flushes changes made to the task's detached objects, stop counting them as lost."""
         # A helper function may merge a detached object into its own session and store the changes there.
         if session not in self.sessions():
             self._detached.accept_originals(session.dirty)
@@ -153,7 +157,11 @@ class SessionGuard:
         return [watched.session for watched in self._watched] or [self._first]
 
     def session(self) -> Session:
-        """Return the session that contains the function's changes. Raises Failed if several sessions have changes."""
+        """Return the session that the worker should commit for the task function.
+
+        With a `scoped_session`, the function may have used several. Return the one with changes, or else the latest.
+        Raises Failed if more than one has changes.
+        """
         if len(self._watched) == 1:
             return self._first
         changed = [watched.session for watched in self._watched if watched.has_changes()]
@@ -252,7 +260,10 @@ class _InnerSession(_WatchedSession):
         self._stack.close()
 
     def is_unfinished(self) -> bool:
-        """Whether the session's scope ended with changes that were neither committed nor rolled back."""
+        """Whether changes in this session were abandoned, with neither a commit nor a rollback.
+
+        An example is a nested Flask context that exits without committing its session.
+        """
         is_running = isinstance(self._scope, asyncio.Task) and not self._scope.done()
         return self._has_lost_changes or (not is_running and self.has_changes())
 
@@ -312,7 +323,10 @@ class _OwnSession(_WatchedSession):
             _refuse(CLOSED if self._has_lost_changes else ENDED)
 
     def has_changes(self) -> bool:
-        """Whether the session has uncommitted changes, including writes that only the database can detect."""
+        """Whether the session has uncommitted changes.
+
+        If SQLAlchemy saw none, also ask the database, since even a SELECT can write by calling a stored function.
+        """
         return super().has_changes() or (self._is_connected() and self._has_written())
 
     def has_begun(self) -> bool:

@@ -195,17 +195,21 @@ class WorkerState(Lifecycle):
         return super().now()
 
     def notice_gap(self, expected_seconds: float) -> None:
-        """Detect whether this process was suspended, for example by system sleep, and recover if it was."""
+        """Check whether much more time has passed than expected, for example because the computer was asleep.
+
+        If so, leases may have expired, and `after_gap` makes the worker renew its own before it claims new tasks.
+        """
         before, self._checked_at = self._checked_at, (self.now(), self.wall_time())
         # Check the wall clock as well, because the monotonic clock stops while a computer sleeps.
         seconds = max(self._checked_at[0] - before[0], self._checked_at[1] - before[1])
         self.after_gap(seconds - (expected_seconds if self._clock is None else PAUSE_SECONDS))
 
     def after_gap(self, seconds: float) -> None:
-        """Recover after the process was suspended or the database was down for over a third of the lease time.
+        """React to a system sleep or a database outage that lasted for more than a third of the lease time.
 
-        The worker renews all its claims. It also waits before claiming new tasks, so that other workers can resume
-        their own tasks first.
+        Leases may have expired in the meantime, so the worker renews all of its own. It also stops claiming for a
+        while. Otherwise it could take over tasks that other workers are still running, before they have renewed their
+        leases.
         """
         lease_seconds = self.queue.settings.lease_seconds
         if seconds > lease_seconds / 3:

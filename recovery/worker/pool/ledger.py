@@ -28,9 +28,9 @@ LEDGER_BYTES: Final = 3 * SLOTS_MAX * RECORD_BYTES
 
 
 class Ledger:
-    """A table in shared memory with one record for each of the worker's current attempts.
+    """Lists a worker process's current attempts in shared memory, so that its parent can recover them after a crash.
 
-    Each record is marked as valid last, so a killed process never leaves a half-written record.
+    A record's "in use" byte is written after its other fields, so a record that was cut short by a kill is ignored.
     """
 
     def __init__(self, note: Note) -> None:

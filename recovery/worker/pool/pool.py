@@ -87,20 +87,26 @@ class Reporter(Protocol):
     """The interface through which a process in the pool reports its progress to the user."""
 
     def attempts_ended(self, outcomes: Sequence[Outcome]) -> None:
-        """Report attempts whose outcomes were just stored in the database."""
+        """Show the user the outcomes that a worker just stored in the database."""
 
     def drain_began(self, queue: Queue, names: Sequence[str]) -> None:
-        """Report that the pool will run until the named queues have no open tasks. Only the first worker calls this."""
+        """Tell the user that the pool will exit once the named queues have no open tasks.
+
+        Only the first worker process calls this, so that the message is not repeated.
+        """
 
     def load_failed(self, error: Misconfigured) -> None:
-        """Report that the handler could not be loaded, and that the process is waiting for the code to change."""
+        """Tell the user that the handler could not be loaded, and that the worker is waiting for its code to change."""
 
     def code_changed(self, file: Path) -> None:
         """Report that a source file changed, and that the process will therefore be replaced."""
 
 
 class WorkerPool:
-    """Runs each worker in a separate process. If a process dies, the pool fails or releases its tasks.
+    """Runs each worker in a separate process, and recovers the tasks of a process that dies.
+
+    If the process crashed while running a single task, that attempt fails. If it was running several, they all go back
+    to their queues.
 
     The callbacks passed to the constructor run in the child processes, so the parent never imports the user's code.
     """
@@ -338,7 +344,10 @@ def _kill_leftover_programs(worker: Worker, attempt: Attempt) -> None:
 
 
 def _kill_process(worker: Worker, *_: object) -> None:
-    """Kill this worker process because a handler is stuck. The parent process then fails or releases its tasks."""
+    """Kill this worker process and its subprocesses, because a handler kept running after it was interrupted.
+
+    The pool then stores an outcome for each task that this process had claimed.
+    """
     worker.call_stop_hooks_now()
     os.killpg(0, signal.SIGKILL)
 
@@ -356,7 +365,10 @@ def _collect_garbage_rarely(slot_count: int) -> None:
 
 
 def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool] = bool) -> Job:
-    """Return the background job that deletes old tasks every minute, and old receipts every hour."""
+    """Return the background job that deletes old tasks every minute.
+
+    Once an hour, it also deletes old receipts (the records of accepted replies) and old entries in the list of workers.
+    """
     receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
 
     @untraced()

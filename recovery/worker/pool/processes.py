@@ -214,7 +214,7 @@ class Processes:
             os._exit(code)
 
     def _reap(self) -> None:
-        """Reap the child processes that have exited, kill their leftover subprocesses, and reschedule their jobs."""
+        """Reap the child processes that have exited, kill their leftover subprocesses, and decide which to restart."""
         while self._running:
             process_id, status = os.waitpid(-1, os.WNOHANG)
             if process_id == 0:
@@ -307,9 +307,10 @@ def _die_with_parent(read_end: int) -> None:
 
 
 def kill_programs(age_seconds_max: float) -> bool:
-    """Kill the other recently started processes in this process group, and return whether there were any.
+    """Kill the other processes in this process group that started within the last `age_seconds_max` seconds.
 
-    On a system without /proc, kill nothing and return True.
+    Return whether there were any. Without /proc they cannot be found, so kill nothing and return True, since some may
+    exist.
     """
     if not Path("/proc/self/stat").exists():
         return True
