@@ -82,7 +82,7 @@ class AttemptSessions(Protocol):
     engine: Engine
 
     def session_for_send(self) -> Session:
-        """Return the session that the worker will commit."""
+        """Return the session in which to store the messages that the task function sends. The worker commits it."""
 
     def sessions(self) -> list[Session]:
         """Return all sessions that the task function has used in this attempt."""
@@ -95,9 +95,10 @@ class AttemptSessions(Protocol):
 
 
 class TaskSession:
-    """Coordinates access to the SQLAlchemy session of one attempt, so that sends can join its transaction.
+    """Lets a running task function send messages in the transaction of its own SQLAlchemy session.
 
-    The worker and the function's threads or asyncio tasks share the session. Locks let only one use it at a time.
+    Each attempt at a task gets a new `TaskSession`. The worker shares the SQLAlchemy session with any threads or
+    asyncio tasks that the function starts, so locks let only one of them use it at a time.
     """
 
     def __init__(self, name: str | None, queue: Queue, guard: AttemptSessions, *, is_async: bool) -> None:
@@ -122,7 +123,8 @@ class TaskSession:
     def joined_by_sends(self) -> Iterator[None]:
         """Make messages that are sent inside the `with` block join this session's transaction.
 
-        If the block ends without a commit, the attempt counts as failed.
+        Run the task function and call `commit` inside the block. If the block ends without that call, the attempt is
+        taken to have failed, and threads that the function left running can no longer send messages.
         """
         session_token = task_session.set(self)
         check_token = before_own_send.set(self._check_own_send)
@@ -212,7 +214,10 @@ class TaskSession:
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Handle a session's rollback: warn if sent messages were discarded while other changes stay committed."""
+        """Log a warning if the rollback of a task function's session discards its messages, but not all of its writes.
+
+        This happens if the function sent messages, and also committed a second SQLAlchemy session.
+        """
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
 
@@ -223,7 +228,8 @@ class TaskSession:
     def on(self, queue: Queue, bind: Any) -> Any:
         """Return the queue methods that run in the caller's session or connection, as `Queue.on` does.
 
-        Raises Misconfigured if the caller passes the task function's own session and it is unusable.
+        Raises Misconfigured if the caller passes the task function's own session when it can no longer be used, for
+        example in a forked process or after the attempt has failed.
         """
         session = session_of(bind)
         if getattr(session, "sync_session", session) not in self._guard.sessions():
@@ -255,7 +261,10 @@ class TaskSession:
             yield
 
     def _bind(self) -> Bind:
-        """Return the session or connection to use for a send. Raises Misconfigured during a rollback."""
+        """Return the session, or its connection, in which to store a new message.
+
+        Raises Misconfigured if the session is rolling back.
+        """
         session = self._guard.session_for_send()
         transaction = session.get_transaction()
         savepoint = session.get_nested_transaction()
@@ -309,7 +318,10 @@ open_sessions: Final[set[TaskSession]] = set()
 
 
 def _in_after_commit() -> list[SessionTransaction]:
-    """Return the transactions whose `after_commit` listeners are currently running."""
+    """Return the just-committed SQLAlchemy transactions whose `after_commit` listeners are still running.
+
+    The list is empty unless this is called from such a listener.
+    """
     # A session keeps its committed transaction until those listeners return.
     return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 

@@ -32,7 +32,10 @@ class Unit:
         """The numbers of tasks that acquired their key in this transaction. Rows read earlier show them as blocked."""
 
     def preferring_indexes(self) -> AbstractContextManager[None]:
-        """Return a context manager that makes the query planner prefer indexes, unless it already does."""
+        """Return a context manager that makes PostgreSQL prefer index scans to table scans while its block runs.
+
+        It does nothing on SQLite, or if the whole transaction already has that setting.
+        """
         begin = self.connection.get_execution_options().get(BEGIN_OPTION)
         return self.backend.own_settings(self.connection, Caller(), by_index=begin is None or not begin.by_index)
 

@@ -114,7 +114,11 @@ class SessionSavepoints(Savepoints):
         return super()._run_guarded(in_session)
 
     def _announce_changes(self) -> None:
-        """Notify other processes of a session's changes. If possible, wait until the session has committed."""
+        """Notify other processes of a session's changes.
+
+        On PostgreSQL, the notification is deferred until the session has committed, unless the session is bound to a
+        single connection.
+        """
         # The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
         if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
             super()._announce_changes()  # Notify now: a session that is bound to a connection may not commit it.
@@ -145,7 +149,10 @@ def _announce_committed(session: Session) -> None:
 
 
 def _raise_once(interruptions: list[BaseException], *_: object) -> None:
-    """Raise a saved exception on the first call, and do nothing on later calls."""
+    """Raise an exception, such as a KeyboardInterrupt, that was held back until a session had finished its commit.
+
+    This is a listener for the session's `after_transaction_end` event. It raises only on its first call.
+    """
     # SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
     if interruptions:
         raise interruptions.pop()
@@ -175,7 +182,10 @@ _mapped_classes: Final[dict[sa.Table, type]] = {}
 
 
 def _mapped_class(table: sa.Table) -> type:
-    """Return a cached ORM class that is mapped to a table. The application's own mappings are not affected."""
+    """Return a cached ORM class for one of the queue's tables, so that an ORM UPDATE can be built for it.
+
+    The application's own mappings are not affected.
+    """
     from sqlalchemy.orm import registry
 
     mapped = _mapped_classes.get(table)

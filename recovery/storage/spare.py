@@ -93,7 +93,10 @@ class Extras:
             connection.invalidate()
 
     def note_failure(self) -> None:
-        """Record that a transaction failed, so that the idle connections it left in the pool are closed later."""
+        """Arrange for the pool's idle connections to be closed later. Call this when a transaction has failed.
+
+        A failure returns connections to the pool, where they would otherwise stay open.
+        """
         self._overlaps = OVERLAPS_MAX + 1
         self._overlap_at = time.monotonic()
 

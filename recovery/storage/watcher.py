@@ -67,10 +67,10 @@ It uses the listening connection if one is passed, and otherwise opens its own t
 
 
 class WakeDelay:
-    """An adaptive delay that stops all idle workers from polling at once when a new task arrives.
+    """The time that an idle worker waits before it polls for a new task, so that workers do not all poll at once.
 
-    A worker that has just had a task gets no delay. The delay doubles each time that the worker polls without getting a
-    task. Its upper limit grows with the number of other workers on the same queues.
+    The delay drops to zero when the worker claims or ends a task, and doubles with each poll that finds nothing. Its
+    upper limit grows with the number of other workers on the same queues.
     """
 
     # No lock is needed, because a race costs only one extra poll or delay.
@@ -90,7 +90,10 @@ class WakeDelay:
             interrupt()
 
     def count_look(self) -> None:
-        """Record that the worker polled for tasks, and double its delay if it got no task since the last poll."""
+        """Record that the worker polled for tasks.
+
+        If it has had no task since its previous poll, this doubles how long it waits before it polls for a new task.
+        """
         if not self._has_worked:
             self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
         self._has_worked = False
@@ -219,7 +222,10 @@ class _Watcher:
         _wake(eager)
 
     def _delays(self) -> set[WakeDelay]:
-        """Return the polling delays of all waiting workers, or an empty set if any waiter must be woken immediately."""
+        """Return the `WakeDelay` of each waiting worker, which says how long a poll for new tasks may be put off.
+
+        Returns an empty set if any waiting thread has no delay, because the poll must then happen immediately.
+        """
         delays = set()
         with _lock:
             for topic in self.topics.values():
@@ -230,7 +236,10 @@ class _Watcher:
         return delays
 
     def _wait_for_rivals(self) -> bool:
-        """Sleep for a short random time, so that other workers can claim new tasks first. Return whether it slept."""
+        """Sleep for a short random time before polling for new tasks. Return whether it slept.
+
+        This keeps the idle workers of different processes from all competing for the same new task at once.
+        """
         # Notifications that arrive in the meantime stay unread in the socket.
         delays = self._delays()
         for delay in delays:

@@ -32,7 +32,11 @@ class ResolutionRepository(Repository):
         self.retries = RetryRepository(unit)
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
-        """Supply the result of an unsuccessful task, as JSON. If the result is None, mark the task as closed."""
+        """Let an operator settle an unsuccessful task by hand, by supplying its result as JSON.
+
+        If the result is None, the task is closed instead: it keeps its state, but is marked as dealt with, and bulk
+        retries skip it.
+        """
         name = self._checked_operator(by)
         reason = None if why is None else safe_text(why)
         named = self.lookups.existing(task_id)
@@ -99,7 +103,11 @@ class ResolutionRepository(Repository):
         return [call.task.task_id for call in plan.failed_calls()]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
-        """Supply a result for a locked task by creating a retry that starts out as done. Return the retry's id."""
+        """Store an operator's result for a locked, unsuccessful task. Return the id of the new task that holds it.
+
+        An ended task never changes, so the result is stored as a retry of it. That retry is created in the state
+        `done`, and never runs.
+        """
         old = self.lookups.existing(row.task_id)
         message = retried(old, EXPIRES_IN)
         message.result = result

@@ -25,7 +25,7 @@ from recovery.repositories.unit import Unit
 
 
 class RetryRepository(Repository):
-    """Retries tasks, after checking that each can be retried and that the principal is authorized."""
+    """Retries tasks, after checking that each can be retried and that the user who asks has permission."""
 
     def __init__(self, unit: Unit) -> None:
         super().__init__(unit)
@@ -55,8 +55,10 @@ class RetryRepository(Repository):
     ) -> list[Retried | RecoveryError]:
         """Retry tasks (clauses 5.8 and 5.9). For each task, return a `Retried` or the error that prevented the retry.
 
-        `is_bulk=True` refuses tasks that an operator has closed. `only_named=True` refuses tasks that already have an
-        ended retry. `even_if_spent=True` allows tasks whose cost budget is spent.
+        - `is_bulk=True` refuses tasks that an operator has marked as dealt with (closed with `resolve`).
+        - `only_named=True` refuses a task that was already retried, if that retry has ended too. By default, an
+          unsuccessful retry would itself be retried, although its id was not given.
+        - `even_if_spent=True` allows tasks whose cost budget is spent.
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
         if expires_in is not None:
@@ -108,9 +110,10 @@ class RetryRepository(Repository):
         return outcomes
 
     def lock_settled(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock and return the latest retry of each task (or the task itself), keyed by the given id.
+        """Lock and return the latest retry of each task, keyed by the given id.
 
-        Expired leases and deadlines are handled first, so the returned states are up to date.
+        A task that was never retried is returned itself. If a lease has expired or a deadline has passed, the task's
+        state is updated first, so the returned states are current.
         """
         latest = self.leases.lock_latest(task_ids)
         if overdue := {row.number: row for row in latest.values() if row.is_overdue()}:
@@ -121,7 +124,11 @@ class RetryRepository(Repository):
     def _requests_of(
         self, rows: Sequence[NamedTaskRow], budget_usd: float | None
     ) -> tuple[dict[int, int], dict[int, RequestCost]]:
-        """Return two dicts: the root task of each given task, and the total cost of each root task with a budget."""
+        """Look up the costs that are needed to check tasks against their budgets, and return two dicts.
+
+        A budget covers a whole tree of tasks. The first dict maps each task's number to the number of its tree's root
+        task. The second maps each root that has a budget to the total cost of its tree.
+        """
         budgets = BudgetRepository(self.unit)
         requests = budgets.requests_of([row.number for row in rows])
         # If `budget_usd` is given, it is used as the budget of every request.

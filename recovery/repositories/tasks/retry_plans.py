@@ -94,9 +94,10 @@ class RetryPlan:
 
     @cached_property
     def anew(self) -> set[int]:
-        """The numbers of the steps that a retry discards, so that they can run again.
+        """The numbers of the workflow's cleanup steps that a retry discards, so that they can run again.
 
-        These are the unnamed cleanup steps that ran after the failed step.
+        A cleanup step is one that ran in response to the failed step, for example to undo earlier work. It is not
+        discarded if the workflow gave it a name.
         """
         # Named steps are never included, because naming a step means that it must not run twice.
         named = {row.step for row in self.steps if row.name is not None}
@@ -104,7 +105,11 @@ class RetryPlan:
 
     @cached_property
     def kept(self) -> list[int]:
-        """The numbers of the steps that a retry keeps for reuse although they came after the failed step, in order."""
+        """The numbers of the steps after the failed step whose results a retry can reuse, in order.
+
+        For example, if a workflow took steps 1 to 4 and failed because of step 2, these are 3 and 4. Cleanup steps that
+        the retry discards are left out.
+        """
         # Steps that earlier retries kept have negative numbers, and are included too.
         later = {row.step for row in self.steps if not 0 < row.step <= self.resume_at}
         return sorted(later - self.anew, key=step_order)
@@ -127,7 +132,10 @@ class RetryPlan:
         return any(entry.subject == RESOLVE for entry in self.entries)
 
     def start_time(self) -> float | None:
-        """Return the earliest time at which a retry of the task may start, or None if it may start immediately."""
+        """Return the task's scheduled start time, such as the end of a sleep, if a retry must also wait for it.
+
+        Returns None if the retry may start immediately.
+        """
         attempts = [entry for entry in self.entries if entry.subject == TASK]
         # The retry inherits a start time that was set by a delay, a sleep or `Later`, but not one set by a backoff.
         is_set = not attempts or kind_of(max(attempts, key=lambda entry: entry.fence)) in (Kind.RELEASED, Kind.SLEPT)

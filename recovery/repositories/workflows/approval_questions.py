@@ -50,7 +50,10 @@ class ApprovalQuestionRepository(Repository):
         return None if entry is None or question is None else Asked(entry, question)
 
     def before_retry(self, task: StoredTaskRow) -> Asked | None:
-        """Return the latest approval question that was asked before a task was retried, or None."""
+        """Given a task that is a retry, return the latest approval question of the earlier tasks that it repeats.
+
+        Returns None if they had no such question, or if the task is not a retry.
+        """
         lookups = LookupRepository(self.unit)
         while (earlier := lookups.stored(retried_task_id(task.message_id) or "")) is not None:
             if (asked := self.latest(earlier.number)) is not None:
@@ -66,7 +69,7 @@ class ApprovalQuestionRepository(Repository):
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
 
     def _has_run_before_retry(self, task: StoredTaskRow) -> bool:
-        """Return whether a task may already have run before it was retried."""
+        """Given a task that is a retry, return whether a worker may have run any earlier task that it repeats."""
         # After a database restore, or if an earlier task was purged, this cannot be determined, so assume that one ran.
         if JournalEntryRepository(self.unit).last_restore() is not None:
             return True

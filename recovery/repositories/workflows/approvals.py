@@ -31,7 +31,8 @@ NOT_SHOWN: Final = (
 class ApprovalRepository(Repository):
     """Checks whether tasks have the approval that they need to run, and applies people's answers.
 
-    A claim that only leads to a request for approval does not count as an attempt.
+    The check happens after a worker has claimed the task. If the task then has to wait for approval, that claim does
+    not use up one of its attempts.
     """
 
     def __init__(self, unit: Unit) -> None:
@@ -45,7 +46,7 @@ class ApprovalRepository(Repository):
         """Decide whether a claimed task that requires approval may run.
 
         If it has no valid approval, ask a person for one. If approval was refused or cannot be obtained, end the task.
-        Raises Fenced if the claim can no longer be resumed.
+        Raises Fenced if the worker has lost the task, for example because another worker has claimed it since.
         """
         row = self.leases.lock_one(claim.task_id)
         asked = None if row is None else self.questions.latest(row.number)
@@ -67,7 +68,7 @@ class ApprovalRepository(Repository):
     def last_approval(self, task_id: str) -> Approval | None:
         """Return the latest approval of a task, even if it is no longer valid. Return None if there is none.
 
-        For a retry without its own approval, return the approval of the earlier task.
+        If the task is a retry and has no approval of its own, return the approval of the task that it repeats.
         """
         task = self.lookups.stored(task_id)
         for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
@@ -133,7 +134,10 @@ class ApprovalRepository(Repository):
         return Decision(state, reason=reason)
 
     def _running_task(self, claim: Claim) -> StoredTaskRow:
-        """Return the row of a claimed task. If the task is no longer marked as running, resume the claim first."""
+        """Return the row of a claimed task, after making sure that its state is `running`.
+
+        The state may have changed because the worker's lease expired. In that case, the worker gets a new lease.
+        """
         task = self.lookups.existing(claim.task_id)
         if task.state == states.RUNNING:
             return task

@@ -29,7 +29,10 @@ class EventRow(NumberedRow):
 
 
 def lock_names(event_ids: Iterable[str]) -> set[str]:
-    """Return the names under which these events are locked in the table of task keys."""
+    """Return the lock name for each of these event ids.
+
+    Events have no lock table of their own. An event is locked by locking a row with this name in the `task_keys` table.
+    """
     # The queue part is empty, which no real queue name can be, so these names never collide with a task's key.
     return {SEPARATOR + event_id for event_id in event_ids}
 
@@ -38,14 +41,18 @@ class EventWaitRepository(Repository):
     """Records which events each workflow is waiting for. Each wait is stored as a child task of its workflow."""
 
     def lock(self, event_ids: Iterable[str]) -> None:
-        """Lock the names of events until the transaction ends."""
+        """Lock events until the transaction ends, so that no other transaction can emit them or start to wait for them.
+
+        The events do not have to exist yet.
+        """
         keys = KeyRepository(self.unit)
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:
-        """Start a workflow's wait for events, and return the initial state of the task that represents the wait.
+        """Register that a workflow is waiting for any one of the given events.
 
-        If one of the events was already emitted, that task is done at once. Otherwise it is blocked until one arrives.
+        The wait is stored as a child task of the workflow, and this returns the child's initial state. The state is
+        `done` if one of the events was already emitted. Otherwise it is `blocked` until one arrives.
         """
         self.lock(event_ids)
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
@@ -68,7 +75,11 @@ class EventWaitRepository(Repository):
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return the lock names of the events that these messages will wait for in the given queue."""
+    """Return the names of the locks that a workflow step needs before it starts to wait for events.
+
+    `messages` are the child tasks that the step creates, and `queue` is the workflow's queue. The set is empty if the
+    step does not wait for an event.
+    """
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 
 

@@ -1,7 +1,8 @@
-"""Store and claim notices, which notify a person of a new question. They are delivered in the same way as replies.
+"""Store and claim notices, which tell a person that there is a new question for them to answer.
 
-Dispatchers create the notices, so questions from older workers get one too. A person gets no notices unless a
-dispatcher is running for them.
+A dispatcher, the process that delivers the replies of tasks, delivers notices in the same way. It also creates them,
+when it finds an open question that has none. This covers questions from workers of older releases too. A person gets no
+notices unless a dispatcher is running for them.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class OpenQuestionRow(NumberedRow):
 
 
 class NoticeLeases(ReplyLeases):
-    """Locks the notifications about new questions, and manages their claims and leases."""
+    """Applies the locking and lease logic for delivering replies to the table of question notifications."""
 
     subject = NOTICE
     id_prefix = NOTICE_PREFIX
@@ -69,7 +70,7 @@ class NoticeRepository(Repository):
         return self.fetch(OpenQuestionRow, rows.order_by(tasks.c.number + 0).limit(BATCH_MAX))
 
     def add(self, questions: Sequence[OpenQuestionRow]) -> None:
-        """Create a notification for each question, unless another dispatcher already created one."""
+        """Create a notification for each question, unless another process has created one in the meantime."""
         notices = self.tables.notices
         insert = self.backend.insert_new(notices, "number").values(state=states.PENDING, available_at=NOW_ONCE)
         for question in questions:

@@ -101,7 +101,10 @@ class QuestionRepository(Repository):
         return None
 
     def _is_awaited(self, call: TaskRow | None) -> bool:
-        """Lock the workflow that asked a question and all workflows above it. Return whether all are still open."""
+        """Return whether a question's answer is still needed: neither its workflow nor any parent workflow has ended.
+
+        This also locks those workflows.
+        """
         # The call's own state is not enough, because a cancelled task's calls are only cancelled in a later
         # transaction.
         callers = CallerRepository(self.unit)

@@ -33,12 +33,15 @@ WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 class StepRepository(Repository):
     """Reads and stores workflow steps.
 
-    A worker can still store a step after its lease has expired, provided that its claim could be resumed. This keeps
-    steps from being lost during an outage.
+    A worker can still store a step after its lease has expired, so that steps are not lost during an outage. This is
+    allowed until the worker has lost the task, for example because the task ended or was claimed again (clause 4.4).
     """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:
-        """Return the workflow steps of a claimed task. Raises Fenced if the claim can no longer be resumed."""
+        """Return the workflow steps of a claimed task.
+
+        Raises Fenced if the worker has lost the task, for example because another worker has claimed it since.
+        """
         row = self.fetch_first(NamedTaskRow, _named_task(self.tables), task_id=claim.task_id)
         return self.items(checked_resumable(row, claim).number, step)
 
@@ -59,7 +62,7 @@ class StepRepository(Repository):
         """Record that a workflow is about to run the function of a `once()` step.
 
         Normally returns None. If the cost budget is spent, records nothing and returns a failure message. Raises Fenced
-        if the claim can no longer be resumed.
+        if the worker has lost the task, for example because another worker has claimed it since.
         """
         row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
         budgets = BudgetRepository(self.unit)
@@ -73,7 +76,9 @@ class StepRepository(Repository):
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
         """Store the result of a workflow's `once()` step, even if the task has ended in the meantime (clause 11.6).
 
-        If the claim is no longer valid, a Fenced error is returned, so that the caller can commit before raising it.
+        If the worker has lost the task, this returns a Fenced error instead of raising it, because raising would roll
+        back what was just stored. The caller should commit, and then raise the error.
+
         Storing the same result again changes nothing. Raises StepRefused if the step is out of order or conflicts with
         a stored step.
         """
@@ -141,7 +146,7 @@ class StepRepository(Repository):
         return row.is_last_attempt(claim) and step.repeats(self.items(row.number, step.number))
 
     def _was_claimed(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Return whether the worker named in a claim has ever really claimed the task."""
+        """Return whether the task's history shows a claim by this worker, as a check that the claim is not forged."""
         # This stops a client from using a forged claim to flag somebody else's task as needing attention.
         entries = JournalEntryRepository(self.unit).of_message(row.number)
         return claim.owner in (row.owner, *(entry.owner for entry in entries if entry.subject == TASK))

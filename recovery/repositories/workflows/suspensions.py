@@ -68,14 +68,21 @@ class SuspensionRepository(Repository):
         return state
 
     def _note_same_event(self, row: TaskRow, step: NewStep) -> None:
-        """Record a warning if a workflow waits for an event that it already received in an earlier step."""
+        """Record a warning if a workflow waits for an event that it already received in an earlier step.
+
+        This is probably a mistake: the wait returns the old event immediately, instead of waiting for a new one.
+        """
         # Events are never consumed, so a loop that waits for the same name immediately gets the same event again.
         earlier = (item for item in self.steps.items(row.number) if FIRST_STEP <= item.step < step.number)
         if any(item.state == states.DONE and step.repeats([item]) for item in earlier):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
-        """Assign the final message ids to the child tasks of a workflow step, and return the updated step."""
+        """Return a workflow step with the message ids under which its child tasks will be stored.
+
+        The step arrives with default ids. They are replaced only if the step has a name, or if it asks a question and
+        the database has been restored from a backup.
+        """
         journal = JournalEntryRepository(self.unit)
         restore = journal.last_restore() if step.kind is StepKind.ASK else None
         if step.name is None and restore is None:
@@ -90,7 +97,10 @@ class SuspensionRepository(Repository):
         return replace(step, messages=messages)
 
     def _id_prefixes(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
-        """Yield the candidate prefixes for the message ids of a workflow step's child tasks."""
+        """Yield prefixes for the message ids of a workflow step's child tasks, until the caller finds an unused one.
+
+        An unnamed step has only one prefix.
+        """
         if step.name is None:
             yield f"{row.task_id}:{step.number}"
             return
@@ -100,9 +110,9 @@ class SuspensionRepository(Repository):
         yield from (f"{prefix}-{count}" for count in itertools.count(2))
 
     def _reuse_kept_step(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
-        """Let a retried workflow reuse a step from its earlier execution. Return the workflow's new state.
+        """Let a retried workflow reuse a step that it took before the retry, instead of starting the step again.
 
-        The step's unfinished child tasks are retried.
+        Any of the step's child tasks that did not finish are retried. Returns the workflow's new state.
         """
         items = self.steps.items(row.number, kept)
         if not items or items[0].kind != step.kind:
@@ -152,7 +162,10 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.SUSPENDED if is_waiting else states.PENDING, row.now)
 
     def _end_run(self, row: TaskRow, step: NewStep, state: str, available_at: float) -> str:
-        """End a workflow's claim after a step: clear its lease, reset its attempts, and set and return its state."""
+        """Release a workflow from its worker after a step, and put it in the given state, which is also returned.
+
+        This clears the workflow's lease and resets its attempt count.
+        """
         cleared: dict[str, Any] = {"lease_until": None, "last_error": None, "isolated_at": None, "attempts": 0}
         self.update(self.tables.tasks, [row], state=state, available_at=available_at, resumes=NOT_RESUMABLE, **cleared)
         kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT

@@ -76,8 +76,8 @@ class Rows(NamedTuple):
 class Changes(NamedTuple):
     """The database changes that a listener has detected, as sets of topics (labels for the changed data).
 
-    The topics in `certain` have changed, and those in `possible` may have changed. `read_at` is the monotonic time by
-    which the listener must be read again.
+    The topics in `certain` have changed, and those in `possible` may have changed. Call the listener's `read` again by
+    the monotonic time `read_at`, even if no notification arrives, because some changes are found only by polling.
     """
 
     certain: Collection[str]
@@ -96,10 +96,10 @@ class Listener(Protocol):
         ...
 
     def lent(self) -> AbstractContextManager[sa.Connection | None]:
-        """Lend out the listener's connection for queries during a `with` block.
+        """Return a context manager that yields the listener's connection, so that the caller can run queries on it.
 
-        The block gets None if this listener cannot lend its connection. Call `read` after the block, because
-        notifications may have arrived during the queries.
+        It yields None if the caller has to use another connection. Call `read` after the block, because notifications
+        may have arrived during the queries.
         """
         ...
 
@@ -143,7 +143,10 @@ class Backend(Protocol):
         ...
 
     def url_of(self, engine: sa.Engine) -> sa.URL:
-        """Return a URL for the queue to connect to an engine's database. Raises Misconfigured if there is none."""
+        """Return a URL with which the queue can open its own connections to the database of an application's engine.
+
+        Raises Misconfigured if the engine does not reveal its database, as when it connects through `creator=`.
+        """
         ...
 
     def check_tls(self, url: sa.URL, engine: sa.Engine) -> None:
@@ -191,11 +194,19 @@ class Backend(Protocol):
         ...
 
     def keep_plans_on_indexes(self, connection: sa.Connection, metadata: sa.MetaData) -> None:
-        """Remove table statistics that would permanently mislead the query planner. Requires a write transaction."""
+        """Delete the statistics that SQLite's ANALYZE collected while the tables were still small.
+
+        They would make SQLite keep scanning whole tables instead of using indexes. Call this in a write transaction. It
+        does nothing on PostgreSQL.
+        """
         ...
 
     def check_caller(self, connection: sa.Connection) -> Caller:
-        """Validate the application's transaction, and return its connection's settings. Raises Misconfigured."""
+        """Check that the library can work inside the application's transaction, and return its connection's settings.
+
+        Raises Misconfigured if the driver is in autocommit mode or, on PostgreSQL, if the isolation level is not READ
+        COMMITTED.
+        """
         ...
 
     def own_settings(self, connection: sa.Connection, caller: Caller, by_index: bool) -> AbstractContextManager[None]:
@@ -217,7 +228,10 @@ class Backend(Protocol):
         ...
 
     def lock_principals(self, connection: sa.Connection) -> None:
-        """Acquire the lock that stops a token and a webhook from being created with the same name at the same time."""
+        """Acquire the lock that lets only one transaction at a time create an access token or a webhook.
+
+        A token and a webhook must not share a name. They are in different tables, so no unique index can enforce that.
+        """
         ...
 
     def prepare_engine(self, engine: sa.Engine) -> None:
@@ -242,7 +256,11 @@ class Backend(Protocol):
         ...
 
     def after_begin(self, connection: sa.Connection, begin: Begin) -> None:
-        """Finish starting one of the library's own transactions, after all the engine's `begin` listeners have run."""
+        """Send BEGIN for one of the library's own SQLite transactions, and take the write lock if it will write.
+
+        Call this after SQLAlchemy's `begin()`, once the engine's `begin` listeners have run. It does nothing on
+        PostgreSQL, where `on_begin` starts the transaction.
+        """
         ...
 
     def on_close(self, driver: Any, record: Any) -> None:
@@ -296,7 +314,10 @@ class Backend(Protocol):
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
     ) -> Rows:
-        """Run an UPDATE, and then insert N rows. The INSERT is skipped unless the UPDATE changed exactly N rows."""
+        """Run an UPDATE and then an INSERT, which PostgreSQL combines into one statement to save a round trip.
+
+        The UPDATE is expected to change one row for each item in `rows`. If it does not, nothing is inserted.
+        """
         ...
 
     def update_each(
@@ -447,7 +468,7 @@ def is_autocommit(bind: sa.Engine | sa.Connection) -> bool:
 
 
 def is_prepared(bind: sa.Engine | sa.Connection) -> bool:
-    """Whether an engine came from `open_engine` or was given to `prepare_engine`."""
+    """Return whether the library's hooks were installed on an engine, by `open_engine` or `prepare_engine`."""
     return bind.dialect in prepared
 
 

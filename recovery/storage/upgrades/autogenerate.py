@@ -31,8 +31,8 @@ def alembic_filter(
     In `env.py`, write `context.configure(…, include_name=recovery.alembic_filter())`. Pass each `table_prefix` that you
     use. If you already have an `include_name` function, pass it here, and it is applied to all other names.
 
-    In `env.py`, the tables are recognized in any schema. You need `schema` only with Alembic's `compare_metadata`,
-    which does not run `env.py`.
+    You do not need to pass `schema` in `env.py`, where the filter finds recovery's tables in any schema. Pass it only
+    if you call Alembic's `compare_metadata` yourself, because that function does not run `env.py`.
     """
     table_sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
 

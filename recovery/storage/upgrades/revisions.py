@@ -63,7 +63,11 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
-    """Return the revision that an upgrade starts from, which is normally the one stored in the database."""
+    """Return the revision that an upgrade starts from.
+
+    This is `stored`, the revision recorded in the database. The exception is the first release's tables, which get a
+    special revision name because they must be converted first.
+    """
     # The first release's tables are detected by their columns instead, because they may be labelled 0001, which is also
     # the name of a current revision.
     is_905cba8 = connection is not None and release_905cba8.has_tables(connection, tables.prefix)
@@ -151,7 +155,7 @@ def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
 
 
 def _scripts_start(start: str | None) -> str | None:
-    """Return the revision that the tables are at when the first Alembic script runs."""
+    """Return the revision from which Alembic takes over: `start`, or "0001" for the first release's tables."""
     # The first release's tables are converted to revision 0001 before any script runs.
     return "0001" if start == release_905cba8.REVISION else start
 

@@ -175,7 +175,10 @@ class _Unchanged(str):
 
 
 def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of the connection arguments, marked so that changes by `do_connect` listeners can be detected."""
+    """Copy the connection arguments, and wrap the values of `options` and `server_settings` in a `str` subclass.
+
+    If one of them is a plain `str` again later, a `do_connect` listener has overwritten it.
+    """
     copied = dict(arguments)
     if isinstance(options := copied.get("options"), str):
         copied["options"] = _Unchanged(options)
@@ -234,7 +237,10 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
 
 
 class _Intercepted(BaseException):
-    """Raised to stop an application's `do_connect` listener from connecting. It carries the connection arguments."""
+    """Raised in place of connecting when an application's `do_connect` listener calls `dialect.connect()`.
+
+    The queue runs the listener only to learn its connection arguments, such as a password. This exception carries them.
+    """
 
 
 def _intercept(*positional: object, **arguments: object) -> NoReturn:

@@ -1,10 +1,12 @@
-"""Control when the application's own SQLite transactions begin, and keep them from being committed early.
+"""Control when the application's own SQLite transactions begin and commit.
 
 In SQLite, a transaction that has read data cannot write after another connection has written. Engines set up by
 `prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT.
 
 Before the first write, they also acquire the library's write lock. It keeps other writers out even if SQLite loses its
 own lock.
+
+On other engines, releasing a savepoint can commit the whole transaction by accident. `keep_open` prevents that.
 """
 
 from __future__ import annotations
@@ -64,7 +66,11 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
 
 
 def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Acquire the library's locks after a write, if the database switched to WAL mode after the connection opened."""
+    """Acquire the library's locks late, on a connection that was opened before the database switched to WAL mode.
+
+    The locks are normally taken before a write. But they apply only in WAL mode, and this connection may learn of the
+    switch only by writing.
+    """
     # A connection detects the switch only when it accesses the file. It cannot check before the write, because a
     # transaction that has read cannot wait for other writers.
     driver: Any = connection.connection.dbapi_connection
@@ -124,7 +130,10 @@ def _on_savepoint(connection: sa.Connection, *_: Any) -> None:
 
 
 def _ends_older_savepoint(connection: sa.Connection, *_: Any) -> bool:
-    """Record that a savepoint is ending, and return whether it was created before `keep_open()` was called."""
+    """Record that a savepoint is ending, and return whether releasing it could commit the whole transaction.
+
+    That is a risk for the savepoints that the application had already opened when the library joined its transaction.
+    """
     transaction = connection.get_transaction()
     if transaction not in _newer_savepoints:
         return False

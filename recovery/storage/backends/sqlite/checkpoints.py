@@ -46,7 +46,11 @@ class Checkpoints:
     _changes: int = 0
 
     def pace(self, driver: Any, log: str) -> None:
-        """Turn automatic checkpoints on or off for the next write, so that they are rare while the log is large."""
+        """Turn automatic checkpoints on or off for the next write, to limit them to two a second if the log is large.
+
+        A large write-ahead log usually means that a long read is blocking checkpoints, so attempting one after every
+        commit would only waste time.
+        """
         now = time.monotonic()
         is_large = False
         # A transaction that changed no rows does not count, because SQLite does not checkpoint after it.

@@ -27,7 +27,10 @@ _exclusive_lock = threading.Lock()
 
 
 def enter(connection: object) -> None:
-    """Mark a connection as in use by this thread. Blocks while another thread forks or has exclusive use of SQLite."""
+    """Mark a connection as in use by this thread, so that forks in other threads wait until `leave` is called.
+
+    Blocks while another thread is forking, or has paused all other SQLite work with `alone()`.
+    """
     thread = threading.get_ident()
     while True:
         _users[connection] = thread
@@ -82,7 +85,7 @@ class Children:
         os.set_blocking(self._read_end, False)
 
     def close(self) -> bool:
-        """Close the pipe, and return whether any of the tracked child processes is still running."""
+        """Stop tracking the forked child processes, and return whether any of them is still running."""
         os.close(self._write_end)
         try:
             os.read(self._read_end, 1)

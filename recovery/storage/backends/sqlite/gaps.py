@@ -1,10 +1,11 @@
 """Pause between write transactions, so that an application that shares the SQLite file can write too.
 
-A busy worker holds the write lock almost all the time. The application tries to get the lock about 60 times in five
-seconds, and then fails.
+A busy worker holds the write lock almost all the time. When the application wants to write, SQLite checks about 60
+times in five seconds whether the lock is free, and then fails with "database is locked".
 
-Each transaction is therefore followed by a *gap*: a pause of a third of its duration. A quarter of the application's
-attempts then succeed. Idle time counts toward the gap, so an occasional writer never has to pause.
+The library therefore follows each of its transactions with a *gap*: a pause that lasts a third as long as the
+transaction. The lock is then free a quarter of the time. Idle time counts toward the gap, so an occasional writer never
+has to pause.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ CHECK_SECONDS: Final = 1.0
 
 @dataclass(slots=True)
 class Gaps:
-    """Tracks the pauses between this process's write transactions on one database file.
+    """Inserts pauses between this process's writes to one SQLite file, so that the application can write too.
 
     Its methods must be called while holding the library's write lock.
     """
@@ -69,7 +70,7 @@ def gaps_of(log: str) -> Gaps:
 
 
 def has_other_tables(driver: Any) -> bool:
-    """Return whether the database file contains tables that do not belong to a queue."""
+    """Return whether an application shares the database file, judging by tables that do not belong to a queue."""
     query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
     names = {name for (name,) in driver.execute(query).fetchall()}
     version = tables().version.name

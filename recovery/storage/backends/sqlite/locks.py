@@ -11,7 +11,7 @@ drop SQLite's locks. OFD locks exist only on Linux; on other systems, this modul
 A read transaction holds one more POSIX lock, which protects the pages that it reads. This module cannot duplicate that
 lock, because SQLite does not reveal which byte it locked. It detects the loss instead, with a *probe*: a POSIX lock on
 an unused byte of the `-shm` file. If the probe is gone when a read ends, SQLite has lost its locks too, and the read is
-retried. One check is enough, because the probe is never restored during a read.
+retried. A lost probe is never set again while a read is running, so this check finds a loss at any point in the read.
 """
 
 from __future__ import annotations
@@ -94,7 +94,10 @@ call_after_fork(_reads.clear)
 
 
 def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
-    """Lock the database's files if it is in WAL mode, and record on the connection which files were locked."""
+    """If a database is in WAL mode, lock its files, so that no other process deletes the log while it is in use.
+
+    The locked files are recorded in the connection's `info` dict.
+    """
     execute(driver, "PRAGMA schema_version")  # A connection detects a new journal mode only when it reads.
     if execute(driver, "PRAGMA journal_mode")[0] == "wal":
         info[FILES] = lock_files(path_of(driver))
@@ -181,13 +184,17 @@ def restore_locks() -> None:
 
 
 def begin_read(reader: object) -> None:
-    """Record that a read transaction has started. Call `restore_locks` before this function."""
+    """Record that a read transaction has started, so that it can detect if SQLite loses its file locks.
+
+    Lost locks are not restored until `end_read` is called, because that would hide the loss. Call `restore_locks`
+    before this function.
+    """
     # The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
     _reads.add(reader)
 
 
 def end_read(reader: object) -> None:
-    """Unregister a read that has ended. Does nothing if the read was not registered."""
+    """Record that a read transaction has ended. Does nothing if `begin_read` was not called for it."""
     _reads.discard(reader)
 
 
@@ -269,9 +276,10 @@ def _is_open_to_write(descriptor: int) -> bool:
 
 
 def _lock(files: LockedFiles, kind: int, command: int = SET_LOCK) -> None:
-    """Lock or unlock the database and `-shm` files, on every descriptor that this process has open for them.
+    """Set a lock on the database and `-shm` files, or remove it if `kind` is `F_UNLCK`.
 
-    Raises BlockingIOError if another process holds a conflicting lock.
+    This is done on every descriptor that this process has open for the files. Raises BlockingIOError if another process
+    holds a conflicting lock.
     """
     if not SUPPORTED:
         return
