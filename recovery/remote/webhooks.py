@@ -52,7 +52,10 @@ class WebhookReceiver:
         self._path = address.request_uri
 
     def accept(self, reply_id: str, payload: str) -> Receipt:
-        """Post one reply to the webhook. Return a receipt for a 2xx status, and raise otherwise (clause 14.10)."""
+        """Post one reply to the webhook's URL, and raise an error unless the response status is 2xx (clause 14.10).
+
+        Return a `Receipt`, which confirms to the dispatcher that the reply was delivered.
+        """
         data = payload.encode()
         now = datetime.now(UTC)
         headers = self._headers | {

@@ -3,8 +3,9 @@
 During a rolling deploy, old and new workers may declare different schedules. Nothing shows which code is newer, so each
 worker keeps writing back its own version. If a schedule is due, its task is sent before the schedule is changed.
 
-The table `schedule_states` keeps a copy of whether each schedule is paused, and of the last task that it sent. Earlier
-releases do not touch that table.
+A schedule may therefore be deleted and then created again. So that it does not forget whether it is paused and which
+task it last sent, both facts are copied to the table `schedule_states`. The copy is safe from workers of earlier
+releases, which do not use that table.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class DeclarationRepository(Repository):
         return DeclarationSnapshot(self._schedules.now(), rows, {state.name: state for state in states})
 
     def renew(self, names: Sequence[str]) -> None:
-        """Record that a running worker still declares these schedules."""
+        """Record that a running worker still has these `cron=` schedules in its code, so that they count as in use."""
         table = self.tables.schedules
         declared = sa.select(table.c.name).where(table.c.name.in_(names), table.c.declared_at.is_not(None))
         # Skip locked schedules, because another transaction is declaring or firing them.
@@ -176,7 +177,10 @@ class DeclarationRepository(Repository):
 
 
 def _merge_states(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge two states of a schedule. The more recent run wins, and the result is paused if either state is."""
+    """Combine two records of a schedule's state, such as those saved under its old and its new name.
+
+    The result has the more recent of the two last runs, and is paused if either record is paused.
+    """
     later = max(first, second, key=lambda kept: (kept["last_at"] is not None, kept["last_at"] or 0))
     return {**later, "paused": first["paused"] or second["paused"]}
 

@@ -1,6 +1,7 @@
-"""Statistics about tasks that were deleted because of the `keep` option (clause 8.22).
+"""Statistics about successful tasks that were deleted early because of their `keep` option (clause 8.22).
 
-Warnings about a queue are based on its past tasks, and these statistics stand in for the deleted ones.
+Health warnings, such as that a queue has a backlog, depend on how long its past tasks waited and ran. These statistics
+preserve that information after the tasks are gone.
 """
 
 from __future__ import annotations
@@ -104,9 +105,10 @@ class DeletedRunRepository(Repository):
         return {subject.removeprefix(prefix): at for subject, at in rows}
 
     def minutes(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return how many deleted tasks started in each minute and how long they ran, by queue and function.
+        """Return per-minute run counts and durations for the tasks that the `keep` option has deleted.
 
-        Each row has `queue`, `function`, `minute_at`, `run_count`, `median_seconds` and `longest_seconds`.
+        There is one row for each queue, task function and minute in which such tasks started. It has the columns
+        `queue`, `function`, `minute_at`, `run_count`, `median_seconds` and `longest_seconds`.
         """
         table = self.tables.deleted_runs
         key = (table.c.queue, table.c.minute_at, table.c.function)

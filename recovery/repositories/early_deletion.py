@@ -123,7 +123,10 @@ class EarlyDeletionRepository(Repository):
         self._update(numbers, is_replaced=True)
 
     def has_due(self) -> bool:
-        """Return whether any task with the `keep` option may be ready for deletion."""
+        """Return whether it is time to check any task for deletion under its `keep` option.
+
+        The check itself is done by `find_due()`, and may find that the task cannot be deleted yet.
+        """
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
     def find_due(self, after: Position) -> DeletableBatch:
@@ -227,7 +230,10 @@ class EarlyDeletionRepository(Repository):
         return list(requests.values())
 
     def _lock(self, table: sa.Table, numbers: Sequence[int]) -> set[int]:
-        """Lock rows by number, skipping those that another transaction has locked. Return the locked numbers."""
+        """Lock the rows of `table` that have these task numbers, and return the numbers of the rows that were locked.
+
+        Rows that another transaction has locked are skipped.
+        """
         if not numbers:
             return set()
         rows = sa.select(table.c.number).where(is_among(table.c.number, "numbers", is_one=len(numbers) == 1))

@@ -198,16 +198,18 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, [entry | unused for entry in entries])
 
     def was_upgraded_within(self, seconds: float) -> bool:
-        """Return whether the database was upgraded from the first release within the given number of seconds."""
-        # The age of converted rows is measured from the upgrade, so in that case no row counts as older than `seconds`.
+        """Return whether the database was upgraded from this library's first release in the last `seconds` seconds.
+
+        Rows from that release count as created at the upgrade. If this returns True, no row is older than `seconds`.
+        """
         journal = self.tables.journal
         upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
         return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
 
     def last_restore(self) -> int | None:
-        """Return the fence at which tasks start after the latest restore from a backup, or None if there was none.
+        """Return a number that identifies the latest restore from a backup, or None if the database was never restored.
 
-        The value is different for every restore, so it also identifies the restore.
+        The number is the fencing token that the restore assigned to tasks, and is higher for each restore.
         """
         journal = self.tables.journal
         fences = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == 0, journal.c.subject == RESTORE)

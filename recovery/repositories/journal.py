@@ -122,7 +122,7 @@ def numbered(timeline: Iterable[Transition], task_id: str) -> tuple[Transition, 
 
 
 def _with_blocking(row: StoredTaskRow, changes: Iterable[Transition]) -> list[Transition]:
-    """Add the `blocked` state to a task's state changes, if the task had to wait for its key."""
+    """Add the `blocked` state to a task's history, if it had to wait for an earlier task with the same key."""
     first, *later = changes
     if row.key is None or row.key_taken_at == row.received_at or first.to_state in states.TASK_ENDED:
         return [first, *later]
@@ -220,7 +220,10 @@ def _changes(
 
 
 def _resume_reason(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
-    """Return the reason `RESUMED` if a claim continued an existing attempt, or None if it began a new attempt."""
+    """Return the reason to show in a task's history for a change to `running`.
+
+    It is `RESUMED` if the worker continued an attempt, for example after its lease expired, and None for a new attempt.
+    """
     before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
     is_continued = (
         before and before[-1].attempt == attempt and kind_of(before[-1]) in (Kind.LEASE_EXPIRED, Kind.RESUMED)

@@ -54,7 +54,11 @@ class Requeue(NamedTuple, Generic[_State]):
     values: Mapping[str, Any]
 
     def keeps_error(self) -> bool:
-        """Return whether the task keeps its previous error message, because it was released without being run."""
+        """Return whether to leave the task's `last_error` unchanged when the task goes back to its queue.
+
+        This is the case if the worker did not run the task, because its function is paused or unknown. The error from
+        the previous attempt is then more useful.
+        """
         return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
 
     def changes(self) -> dict[str, Any]:
@@ -119,9 +123,9 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Run a claim query for replies or question notifications, and return the rows that it locked.
+        """Lock and return the next replies, or notifications about questions, that are ready for delivery.
 
-        Rows with an expired lease are first passed to the given callback.
+        If any deliveries have an expired lease, `update_overdue` is first called with their rows to end those attempts.
         """
 
         # `claimable` comes from `claimable_rows`. It is run once for each item of `parameter_sets`.

@@ -179,9 +179,9 @@ class LimitRepository(Repository):
                 self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
-        """Count a task against its queue's concurrency limit again, because its claim is being resumed.
+        """Count a task against its queue's concurrency limit again, when its worker continues after the lease expired.
 
-        Return False if the queue is full, or if its limits could not be locked.
+        Return False if the queue is already running as many tasks as allowed, or if its limits could not be locked.
         """
         limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
         if limit is None or limit.running_max is None:
@@ -231,9 +231,9 @@ class LimitRepository(Repository):
 
 
 def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that at least one of the given queues has limits.
+    """Build the SQL condition that at least one of several queues has limits.
 
-    The queue names come from a bind parameter that `among_parameter()` creates.
+    `name` is the name of the bind parameter that lists the queues. Create its value with `among_parameter()`.
     """
     limits = tables.limits
     has_row = sa.exists(sa.select(sa.literal_column("1")).where(is_among(limits.c.queue, name, is_one=is_one)))

@@ -1,7 +1,7 @@
-"""Decides the initial state of new tasks that have a key.
+"""Decides the initial state of new tasks that have a key. Tasks with the same queue and key run one at a time.
 
-A new task acquires its key if the key is free. Otherwise it is blocked until its predecessors have ended. With the
-`if_open` option, the new task may instead be skipped, or may replace earlier tasks.
+A new task is pending if no earlier task with its key is open. Otherwise it is blocked until those tasks have ended.
+With the `if_open` option, the new task may instead be skipped, or may replace earlier tasks.
 """
 
 from __future__ import annotations
@@ -30,7 +30,11 @@ NumberedMessage = tuple[int, NewMessage]
 
 
 class InitialState(NamedTuple):
-    """The state in which a new task is created, with its result or reason if it ends immediately."""
+    """The state in which a new task is created.
+
+    This is usually `pending`. A task can also be created as already ended, for example if it is skipped because of its
+    `if_open` option. It then has a result or a reason.
+    """
 
     state: str = states.PENDING
     reason: str | None = None
@@ -70,15 +74,17 @@ class OpenTask:
 
 
 class LineRepository(Repository):
-    """Queues each new task behind the tasks with the same key, and applies its `if_open` option.
+    """Puts each new task in line behind the open tasks with the same key, so that they run one at a time.
 
-    The keys must already be locked.
+    A message's `if_open` option can instead skip the new task or cancel earlier ones. The caller must first lock the
+    keys with `KeyRepository.lock()`.
     """
 
     def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, InitialState]:
-        """Decide whether each new task gets its key, waits for it, or is cancelled. Return the states by number.
+        """Decide whether each new task can run, must wait for an earlier task with the same key, or is cancelled.
 
-        When a task gets a key, this is recorded both in the database and in the dict `holders`.
+        Return the initial states, keyed by task number. A task that can run is recorded as the holder of its key, both
+        in the database and in the dict `holders`.
         """
         before = dict(holders)
         starts: dict[int, InitialState] = {}
@@ -187,7 +193,10 @@ def _skip_reason(
 
 
 def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[OpenTask]:
-    """Return the blocked tasks that a new message cancels under `if_open="replace"` or `"debounce"`."""
+    """Return the tasks that a new message with `if_open="replace"` or `"debounce"` cancels.
+
+    The candidates are in `blocked`: earlier tasks with the same key that are still waiting for their turn.
+    """
     if message.if_open not in (REPLACE, DEBOUNCE):
         return []
     # A debounce does not cancel a retry, because the retry continues work that has already begun.
@@ -195,13 +204,14 @@ def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[Open
 
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
-    """Return the task columns that are needed to apply the `if_open` option, with the sender first."""
+    """Return the columns to read from earlier tasks with the same key, to apply a new message's `if_open` option."""
     tasks = tables.tasks
     inbox = tables.inbox
     ids = (
         sa.select(inbox.c[name]).where(inbox.c.number == tasks.c.number).label(name)
         for name in ("sender", "task_id", "message_id")
     )
+    # The sender must come first, because callers split it off to filter by it.
     return [*ids, tasks.c.reply_to, tasks.c.burst_at, tasks.c.keep]
 
 
@@ -251,7 +261,10 @@ def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks a sender's blocked tasks, skipping those older than its latest debounced task."""
+    """Build the query that locks the waiting tasks that a new message with `if_open="debounce"` may replace.
+
+    These are the blocked tasks with the same key and sender, starting at the most recent one that was also debounced.
+    """
     # The latest debounced task already replaced the earlier ones. Starting there avoids scanning their dead index
     # entries on PostgreSQL.
     tasks = tables.tasks

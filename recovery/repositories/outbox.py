@@ -57,10 +57,13 @@ class OutboxRepository(PublicRepository):
         )
 
     def replay(self, reply_id: str, by: Actor = None, why: str | None = None) -> None:
-        """Schedule a dead reply for delivery again, with a fresh set of attempts. `by` and `why` are recorded.
+        """Schedule a dead (undeliverable) reply for delivery again, with a fresh set of attempts.
 
-        To replay the dead notice of an open question, pass `question:` followed by its id. Raises NotFound for an
-        unknown id, and WrongState if the reply is not dead or is too old.
+        `by` and `why` record who replayed it and why. You can also replay the notice that tells a person about an open
+        question: pass `question:` followed by the question's id.
+
+        Raises NotFound for an unknown id. Raises WrongState if the reply is not dead, or if its task ended more than
+        `retention_seconds` ago.
         """
 
         def replay(unit: Unit) -> None:

@@ -128,7 +128,10 @@ class PublicRepository:
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
-    """Create a public repository that runs in the transactions of a queue or receiver, not on your connection."""
+    """Create a public repository that has no connection of its own, for use inside a `Queue` or a `Receiver`.
+
+    Its methods run through `units`, which manages their transactions.
+    """
     repository = kind.__new__(kind)
     repository.settings = units.settings
     repository._queue_units = units

@@ -57,7 +57,11 @@ class ReadinessRepository(Repository):
 
 
 def _readiness(row: Any) -> Readiness:
-    """Convert the result of a polling query into two durations: since work became ready, and until more will be."""
+    """Convert a polling query's row into a `Readiness`, which has two durations in seconds.
+
+    The first is how long the oldest claimable task or reply has been waiting. The second is how long until the next
+    delayed one becomes claimable. Each is None if there is no such task or reply.
+    """
     # The query reads the current time last. An item that becomes claimable while the query runs is therefore reported
     # as either ready or upcoming, and is never missed.
     next_at, first_at, now = row[:3]
@@ -68,7 +72,10 @@ def _readiness(row: Any) -> Readiness:
 def _next_and_first(
     table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
 ) -> list[sa.ScalarSelect[float]]:
-    """Build two subqueries over pending tasks or replies: the next future start time, and the earliest of all."""
+    """Build two subqueries for the earliest `available_at` time of pending tasks or replies.
+
+    The first considers only times in the future. The second considers past times too.
+    """
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
     first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]

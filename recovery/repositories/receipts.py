@@ -51,7 +51,7 @@ class ReceiptRepository(PublicRepository):
         return self._units.read(lambda unit: EffectRepository(unit).seen(reply_id), by_index=True)
 
     def effect_count(self) -> int:
-        """Return how many replies are stored."""
+        """Return how many distinct replies have been accepted, not counting those whose receipts were deleted."""
         return self._units.read(lambda unit: EffectRepository(unit).effect_count())
 
 
@@ -92,7 +92,7 @@ class EffectRepository(Repository):
         return is_text_key(reply_id) and self.connection.execute(stored).first() is not None
 
     def effect_count(self) -> int:
-        """Return the number of stored receipts."""
+        """Return the number of stored receipts. Each receipt records that one reply was accepted."""
         return self.connection.execute(sa.select(sa.func.count()).select_from(self.tables.receipts)).scalar_one()
 
 
@@ -114,7 +114,10 @@ def check_apply(apply: object) -> None:
 
 
 def _wrap_schema_errors(apply: Apply | None) -> Apply | None:
-    """Wrap the application's reply callback, so that a missing table or column is blamed on the callback."""
+    """Wrap the application's reply callback, to give a clear error if its SQL uses a missing table or column.
+
+    The error names the callback, so that the user does not look for the problem in this library's tables.
+    """
     check_apply(apply)
     if apply is None:
         return None

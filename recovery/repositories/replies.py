@@ -92,7 +92,7 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
     @staticmethod
     def table_in(tables: Tables) -> sa.Table:
-        """Return the table that holds the items to deliver. For replies, this is the outbox."""
+        """Return the table whose rows this class locks, which is the outbox. Subclasses can use another table."""
         return tables.outbox
 
     def topic_of(self, row: ReplyRow) -> str:
@@ -100,7 +100,10 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
 
 class DeliveryRepository(Repository):
-    """Renews, completes and replays the deliveries of replies and of question notifications."""
+    """Manages delivery attempts: extends their leases, stores their outcomes, and restarts abandoned deliveries.
+
+    It is used both for replies and for the notifications that tell a person about a question.
+    """
 
     def __init__(self, leases: ReplyLeases) -> None:
         super().__init__(leases.unit)

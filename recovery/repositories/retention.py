@@ -142,7 +142,10 @@ class RetentionRepository(Repository):
         return self.execute(_delete(self.tables.inbox, is_one=is_one), **numbers).rowcount
 
     def raise_first_fence(self, fence: int, subject: str = DATABASE) -> None:
-        """Ensure that tasks created from now on get fencing tokens greater than the given value."""
+        """Ensure that tasks created from now on get fencing tokens greater than `fence`.
+
+        This keeps an old claim from becoming valid again after its task was deleted or a backup was restored.
+        """
         journal = self.tables.journal
         if fence <= self.execute(sa.select(first_fence(journal))).scalar_one():
             return
@@ -156,9 +159,10 @@ class RetentionRepository(Repository):
         self.execute(sa.delete(journal).where(*of_deletions, is_lower))
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
-        """Delete up to 1,000 receipts that are older than twice the retention period.
+        """Delete up to 1,000 old receipts, the records that let a receiver recognize a reply that arrives twice.
 
-        The scan starts after the given reply id. Return the last deleted id, or None if there was nothing to delete.
+        A receipt is kept for twice the retention period, so that it outlasts the time in which its reply can be
+        replayed. The scan starts after `reply_id`. Return the last deleted id, or None if there was nothing to delete.
         """
         if JournalEntryRepository(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
             return None

@@ -105,7 +105,7 @@ class ScheduleRepository(Repository):
     def blocked_by_overlap(self, skips_min: int) -> list[Schedule]:
         """Return the schedules that keep skipping runs because their previous task is still open.
 
-        A schedule must have skipped at least the given number of runs, over at least two minutes.
+        A schedule is included only if it has skipped at least `skips_min` runs, spanning at least two minutes.
         """
         table = self.tables.schedules
         candidates = (
@@ -159,10 +159,12 @@ class ScheduleRepository(Repository):
         return [row for row in self.upcoming(now) if row.next_at <= now]
 
     def upcoming(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the unpaused schedules that are due now or that run at a fixed interval."""
+        """Return the unpaused schedules that may have to send a task before the next minute begins.
+
+        These are the cron schedules that are due now, and all interval schedules, which can become due at any second.
+        """
         table = self.tables.schedules
         rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
-        # Always include intervals: unlike cron schedules, they can become due in the middle of a minute.
         is_upcoming = (table.c.next_at <= now) | (table.c.next_at == NEVER)
         return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 

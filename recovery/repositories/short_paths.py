@@ -3,7 +3,8 @@
 The code calls them short paths. If a short path cannot handle a task, the general code handles it in the same
 transaction. A short path may therefore check stricter conditions than the general code, but never weaker ones.
 
-Only the statement that sends a message can wait for a row lock.
+Claiming and finishing skip locked rows, so they never wait for a row lock. Sending may wait, if another transaction is
+inserting the same message.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Completion(NamedTuple):
 
 
 class SentRow(NumberedRow):
-    """The result of inserting a message: its row number, the time, and whether its task was created too."""
+    """The result of inserting a message: its row number, when it was stored, and whether its task was created too."""
 
     now: float
     has_task: bool
@@ -98,8 +99,8 @@ class ShortPaths(Repository):
     def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
         """Store a message and its task in one SQL statement. Return None if the message is a duplicate.
 
-        In rare cases, such as a missed deadline, only the message is stored. The result then has `has_task=False`, and
-        the caller must create the task.
+        In rare cases, only the message is stored, for example if the task's deadline comes before it could start. The
+        result then has `has_task=False`, and the caller must create the task.
         """
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
@@ -115,9 +116,9 @@ class ShortPaths(Repository):
         return row
 
     def finish_for_caller(self, end: Completion) -> bool:
-        """Try to finish a task with a single SQL statement, inside the application's own transaction.
+        """Try to mark a task as done with a single SQL statement, inside the application's own transaction.
 
-        Check the claim with `may_end()` first. If one statement is not enough, change nothing and return False.
+        Call this only if `may_end(end.claim)` is true. If one statement is not enough, change nothing and return False.
         """
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
@@ -225,7 +226,8 @@ def _send(
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
     """Build a CTE that locks the tasks to be finished, provided that their claims are valid (clause 4.1).
 
-    Tasks with a key and child tasks of workflows are left out.
+    It leaves out tasks that have a key or belong to a workflow. Finishing those takes further statements, to unblock
+    the next task with that key or to wake the workflow.
     """
     inbox = tables.inbox
     task = tables.tasks.alias("e")
@@ -255,8 +257,10 @@ def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool
 
 
 def _clock() -> sa.ScalarSelect[float]:
-    """Build a subquery that reads the current time. Build only one per SQL statement, and reuse it."""
-    # A statement cannot have two CTEs with the same name.
+    """Build a subquery that reads the current time from a CTE named `clock`.
+
+    A statement cannot have two CTEs with the same name, so call this once per statement and reuse the result.
+    """
     return _value(sa.select(NOW.label("now")).cte("clock").prefix_with("MATERIALIZED").c.now)
 
 

@@ -76,7 +76,10 @@ class TokenRepository(Repository):
         return token
 
     def _check_name_is_free(self, name: str) -> None:
-        """Raise InvalidEnvelope if a webhook already has the name of the new token."""
+        """Raise InvalidEnvelope if the name for a new token is already used by a webhook.
+
+        Tokens and webhooks both send messages under their names, so a shared name would make them the same sender.
+        """
         # A token with the same name could read the webhook's tasks, and use up the message ids of its deliveries.
         self.backend.lock_principals(self.connection)
         webhook_name = self.tables.webhooks.c.name
@@ -100,7 +103,7 @@ class TokenRepository(Repository):
         return None if row is None else _access(row)
 
     def all(self) -> list[Access]:
-        """Return the permissions of all valid tokens, sorted by name."""
+        """Return the permissions of each valid token, sorted by the token's name."""
         tokens = self.tables.tokens
         order = (tokens.c.name, tokens.c.created_at, *tokens.primary_key)
         valid = sa.select(tokens).where(self._is_valid()).order_by(*order)

@@ -197,9 +197,9 @@ class WebhookRepository(Repository):
             self.execute(sa.insert(refusals).values(row))
 
     def note_possible_replay(self, name: str, delivery_id: str, reason: str) -> None:
-        """Record that a webhook delivery was refused and may be a replay.
+        """Record a refused webhook request that may be a replay attack, because its timestamp is not current.
 
-        Nothing is recorded if the same delivery was already accepted or refused.
+        Nothing is recorded if a request with the same delivery id was already accepted or refused.
         """
         # A replay must not change an existing record or extend its lifetime.
         refusals = self.tables.webhook_refusals
@@ -211,7 +211,7 @@ class WebhookRepository(Repository):
             self.note_refusal(name, delivery_id, reason, unless_stored=True, share=REPLAYS_SHARE)
 
     def refusals(self) -> dict[str, list[RefusedDelivery]]:
-        """Return the recently refused deliveries, newest first, grouped by webhook name."""
+        """Return the incoming HTTP requests that each webhook recently refused, keyed by webhook name, newest first."""
         refusals = self.tables.webhook_refusals
         order = (refusals.c.name, refusals.c.refused_at.desc(), refusals.c.delivery_id)
         by_name: dict[str, list[RefusedDelivery]] = {}
@@ -228,7 +228,7 @@ class WebhookRepository(Repository):
 
 
 def _emitter_digest(name: str, delivery_id: str) -> str:
-    """Return the lookup hash that links a webhook delivery's id to the event that the delivery created."""
+    """Hash a webhook's name and the id of an incoming request, for finding the event that the request created."""
     # A task needs no such hash, because its id is derived from the delivery id.
     return content_hash(f"{name}/emitted/{delivery_id}")
 

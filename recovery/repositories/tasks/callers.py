@@ -22,7 +22,10 @@ from recovery.storage.schema import in_state
 
 
 class CallerRepository(Repository):
-    """Wakes suspended workflows when their child tasks have ended, and finds workflows that need repair."""
+    """Wakes suspended workflows when their child tasks have ended.
+
+    It also finds workflows that were never woken, and workflows that ended but left child tasks open.
+    """
 
     def wake(self, numbers: Collection[int]) -> None:
         """Make each given workflow pending again if it is suspended and all its child tasks have ended."""

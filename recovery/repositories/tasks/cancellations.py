@@ -67,16 +67,18 @@ class CancellationRepository(Repository):
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
         """Cancel the open child tasks of workflows that have ended.
 
-        Return the numbers of the children that were suspended, because their own children must be cancelled next.
+        A cancelled child may itself be a suspended workflow. Return the task numbers of such children, so that the
+        caller can cancel their children next.
         """
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
         return [row.number for row in rows if row.state == states.SUSPENDED]
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
-        """Cancel a task and its descendants. Return how many were cancelled, or None if none of them was open.
+        """Cancel a task and its descendants. Return how many were cancelled, or None if all of them had already ended.
 
-        Call this repeatedly until it returns None, because a running task may send more tasks in the meantime.
+        A running task may create another child just before it is cancelled, so call this repeatedly until it returns
+        None. A result of 0 means that open tasks were found, but ended or expired before they could be cancelled.
         """
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
@@ -85,7 +87,10 @@ class CancellationRepository(Repository):
         return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
 
     def _open_descendants(self, task_id: str) -> list[int]:
-        """Return the numbers of the open tasks in a task's family: the original, its retries, and their descendants."""
+        """Return the numbers of the open tasks among a task, its retries, and all their descendants.
+
+        If `task_id` is itself a retry, the search starts at the task that was first retried.
+        """
         first = self.lookups.stored(task_id)
         if first is None:
             return []

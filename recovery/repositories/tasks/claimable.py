@@ -19,8 +19,10 @@ its conditions again. The second check is essential, because another worker may 
 
 The real query has several additions. Each avoids reading rows that cannot be claimed, or saves a statement:
 
-- The CTE `ready` finds the highest priority with a claimable task. Only that one is read, which skips delayed tasks.
-- The CTE `queues` drops empty and paused queues. The others are merged first, so that no extra tasks get locked.
+- The CTE `ready` finds the highest priority that has a claimable task. The query reads tasks of that priority only, so
+  it does not have to scan past the delayed tasks of higher priorities.
+- The CTE `queues` drops empty and paused queues. The tasks of the remaining queues are merged into one ordered list
+  before any is locked, so that no extra tasks get locked.
 - The CTE `checks` stops the query if a queue has limits or a task is overdue. `claims.py` handles those cases.
 - On PostgreSQL, the query can start at a saved position, to skip obsolete index entries: see `bookmarks.py`.
 - If there are too few tasks, an extra last row reports where to look for more: see `SearchResult`.
@@ -78,7 +80,7 @@ IN_TIME_MAX: Final = 1_000
 
 
 class QueryVariant(NamedTuple):
-    """The options that select a variant of the SQL query for claimable tasks."""
+    """The flags that determine the SQL text of the query for claimable tasks, such as whether it reads one queue."""
 
     # Whether a single queue is searched.
     is_one: bool
@@ -212,7 +214,10 @@ def queue_summaries(tables: Tables) -> sa.Executable:
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Build a query that checks whether more than 1,000 pending or running tasks are not yet overdue."""
+    """Build a query that returns a row if over 1,000 pending or running tasks are within their deadline and lease.
+
+    If there are fewer, a worker can afford to search them directly with `tasks_in_time()`, bypassing expired tasks.
+    """
     tasks = tables.tasks
     return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
 
@@ -293,7 +298,10 @@ def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequenc
 
 
 def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
-    """Build the query that locks candidate tasks one at a time, in claim order, until it has enough."""
+    """Build the query that goes through the tasks in the CTE `line` in order, and locks up to `:limit` of them.
+
+    It skips tasks that another transaction has locked, or that are no longer claimable.
+    """
     task = sa.select(*_columns(tasks, "postgresql")).where(line.c.ctid == ROW_ADDRESS, *_is_still_claimable(tasks))
     locked = _locked(task).lateral("first")
     return sa.select(locked).join_from(line, locked, sa.true()).limit(LIMIT)

@@ -83,9 +83,9 @@ class ClaimRepository(Repository):
         return self.finish_claim(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
-        """Return those of the given queues that may have a claimable task.
+        """Return the queues that have a task available now. A queue's limits may still keep that task from starting.
 
-        As a side effect, any queues with limits are added to `self.limited`.
+        The names of the given queues that have limits are also added to the set `self.limited`.
         """
         names = [checked_text(queue, "queues") for queue in queues]
         rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
@@ -101,7 +101,10 @@ class ClaimRepository(Repository):
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def finish_claim(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Complete a claim after its first query: lock more tasks if needed, mark them as running, and return them."""
+        """Claim the tasks in `result`, which a first run of the claim query has locked, and return their claims.
+
+        If that run found fewer tasks than `search` asks for, more tasks are locked first.
+        """
         while (result := self._lock_more(search, result)).rows:
             if result.lease_until is not None:  # The short path already claimed the tasks.
                 return self._short_path_claims(result.rows, owner, result.lease_until)
@@ -177,9 +180,9 @@ class ClaimRepository(Repository):
         self.endings.update_overdue(requeued + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the next claimable task that must run alone on its worker. Return a list of at most one row.
+        """Lock the next claimable task that may have crashed a worker, and so must run alone in its process.
 
-        Queues that are at their limit are skipped.
+        Return a list of at most one row. Queues that are at their limit are skipped.
         """
         names = list(checked_names(queues, "queues"))
         while rows := self.fetch(ClaimableTaskRow, isolated_tasks(self.tables), queues=json.dumps(names)):
@@ -189,7 +192,10 @@ class ClaimRepository(Repository):
         return rows
 
     def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim a locked task that must run alone on its worker, if its queue's limits allow it."""
+        """Claim the task that `lock_isolated()` locked, if its queue's limits allow it.
+
+        Such a task may have crashed a worker before, so it runs alone in its process.
+        """
         limits = self.limits.lock_for_starts([rows[0].queue])
         return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
 
@@ -247,7 +253,7 @@ class ClaimRepository(Repository):
         return replace(claim, lease_until=lease_until)
 
     def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
-        """Renew a claim even if its lease has expired, and return a claim with the next fence.
+        """Renew a claim even if its lease has expired. Return a new claim, whose fencing token is one higher.
 
         If the same transaction will end the task, pass `needs_slot=False` to ignore the queue's concurrency limit.
         """

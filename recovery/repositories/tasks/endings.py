@@ -134,7 +134,8 @@ class EndingRepository(Repository):
     def end(self, state: str, ended: Sequence[tuple[TaskRow, str]]) -> None:
         """Move locked tasks to a final state, and store each one's result or failure reason, given as JSON.
 
-        This also creates their replies, wakes the workflows that wait for them, and releases their keys.
+        This also creates their replies, and wakes the workflows that wait for them. If a task has a key, the next task
+        with that key is unblocked.
         """
         if not ended:
             return
@@ -168,9 +169,10 @@ class EndingRepository(Repository):
     def after_failure(
         self, row: TaskRow, text: str, *, retryable: bool, delay: Duration | None, **values: Any
     ) -> AttemptEnd:
-        """Decide whether a task gets another attempt after a failure. Pass the decision to `end_attempts()`.
+        """Decide whether a task gets another attempt after a failure. `end_attempts()` stores the decision.
 
-        Another attempt requires a retryable failure, an attempt left, and a start time before the deadline.
+        The task gets one if the failure is retryable, it has attempts left, and it could start again before its
+        deadline.
         """
         available_at = row.now + (
             self.settings.backoff_seconds(row.attempts) if delay is None else checked_delay(delay)
@@ -192,10 +194,10 @@ class EndingRepository(Repository):
         kind: Kind = Kind.RELEASED,
         **values: Any,
     ) -> AttemptEnd:
-        """Decide what happens to a task that its worker releases. Pass the decision to `end_attempts()`.
+        """Decide what happens to a task that its worker gives back unfinished. `end_attempts()` stores the decision.
 
-        Normally the task becomes pending, and the attempt does not count. If it has `max_attempts=1` and has already
-        started, it fails instead.
+        Normally the task becomes pending, and the attempt does not count. A task with `max_attempts=1` must not run
+        twice, so it fails instead if it has already started.
         """
         available_at = row.now if delay is None else row.now + checked_delay(delay)
         if began and row.max_attempts == 1:
@@ -249,7 +251,7 @@ class EndingRepository(Repository):
         self.cancel_rows(rows, by, states.CALLER_ENDED, Kind.CASCADE)
 
     def pass_keys(self, names: Collection[str]) -> None:
-        """Unblock the next task for each key, if the task that held the key has ended."""
+        """For each given key whose current task has ended, unblock the next task that is waiting with the same key."""
         if holders := KeyRepository(self.unit).pass_on(names):
             self.unit.new_holders.update(holders)
             NewRetryRepository(self.unit, self.cancel_calls_of_ended).continue_unblocked(holders)
@@ -273,7 +275,10 @@ class EndingRepository(Repository):
         return stored.result == result and self._has_sent(stored, [make_child(message, stored) for message in then])
 
     def _has_sent(self, parent: StoredTaskRow, then: Sequence[NewMessage]) -> bool:
-        """Return whether a finished task sent exactly the given follow-up messages."""
+        """Return whether `then` matches the follow-up messages that were stored when the task finished.
+
+        This helps to recognize a repeated call of `finish()`.
+        """
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(
@@ -286,6 +291,9 @@ class EndingRepository(Repository):
 
 
 def report_finish(claim: Claim) -> None:
-    """Pass a finished claim to the `on_finish` callback, if one is set."""
+    """Notify the worker that a handler has itself marked a task as done, for example by calling `finish()`.
+
+    This calls the callback in the context variable `on_finish`. Outside a worker, none is set and nothing happens.
+    """
     if (report := on_finish.get()) is not None:
         report(claim)

@@ -62,7 +62,10 @@ class ListRepository(Repository):
         return LookupRepository(self.unit).with_retries(tasks[:limit])
 
     def count(self, wanted: TaskFilter, *, with_retried: bool) -> int:
-        """Count the tasks that match a filter, stopping at 10,001."""
+        """Count the tasks that match a filter.
+
+        To stay fast, counting stops at 10,001, so that result means "more than 10,000".
+        """
         tasks = self.tables.tasks
         inbox = self.tables.inbox
         journal = self.tables.journal
@@ -95,9 +98,9 @@ class ListRepository(Repository):
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
-        """Return how many tasks to list on one page, so that the page stops once it reaches a given size in bytes.
+        """Return how many tasks to put on a page of a listing, to limit the page to about `bytes_max` bytes.
 
-        The size is that of the tasks' payloads and results.
+        The sizes of payloads and results are added up. The task that reaches the limit is the last one included.
         """
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0

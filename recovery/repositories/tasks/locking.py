@@ -91,7 +91,10 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
 
 
 def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
-    """Return the reason why a claim cannot be resumed (clause 4.4), or None if it can."""
+    """Return why a worker may not continue with its claim, such as "the deadline has passed", or None if it may.
+
+    An expired lease alone is not a reason (clause 4.4).
+    """
     if row.state not in states.TASK_ACTIVE:
         return f"the task is {row.state}"
     if row.is_late():
@@ -104,7 +107,10 @@ def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
 
 
 def checked_resumable(row: NamedTaskRow | None, claim: Claim) -> NamedTaskRow:
-    """Raise Fenced unless the claim on a task can be resumed. Return the task's row."""
+    """Return the task's row if a worker may continue with its claim, and raise Fenced if it may not.
+
+    It may continue even after its lease has expired, unless, for example, another worker has claimed the task.
+    """
     if row is None:
         raise fenced(claim, UNKNOWN_TASK, None)
     if reason := resume_refusal_reason(row, claim):

@@ -58,7 +58,10 @@ class LookupRepository(Repository):
         return [replace(task, retried_as=new) if (new := retried_as.get(task.task_id)) else task for task in tasks]
 
     def has_open(self, queues: Sequence[str] = DEFAULT_QUEUES) -> bool:
-        """Return whether any task in these queues is open. Questions to people are not counted."""
+        """Return whether any task in these queues has not ended yet.
+
+        Questions that wait for a person's answer are stored as tasks too, but are not counted.
+        """
         names = json.dumps(checked_names(queues, "queues"))
         return self.execute(any_open(self.tables.tasks), queues=names).scalar() is not None
 

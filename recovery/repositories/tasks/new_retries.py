@@ -89,7 +89,10 @@ class NewRetryRepository(Repository):
                 self._continue_steps(plan, self.lookups.existing(messages[plan.task.number].task_id), retry)
 
     def continue_unblocked(self, numbers: Sequence[int]) -> None:
-        """Let retried workflows continue once they get their key, by retrying their unfinished child tasks."""
+        """Retry the unfinished child tasks of retried workflows that have just been unblocked.
+
+        Until now, each of these workflows had to wait for an earlier task with the same key.
+        """
         inbox = self.tables.inbox
         # This affects only retries, because no other task has steps before its first run.
         for number, calls in self.steps.last_calls(numbers).items():
@@ -103,7 +106,11 @@ class NewRetryRepository(Repository):
         self.retry_calls(self.steps.last_calls([new.number]).get(new.number, []), Retry(), new)
 
     def _resume_calls(self, calls: Sequence[str], retry: Retry, new: StoredTaskRow) -> None:
-        """Retry the unfinished child tasks of a retried workflow, or first ask for approval if it needs one."""
+        """Retry the unfinished child tasks of a retried workflow.
+
+        If an earlier run of the workflow needed a person's approval, ask for approval again instead. The child tasks
+        are then retried by `continue_approved()`.
+        """
         questions = ApprovalQuestionRepository(self.unit)
         asked = questions.before_retry(new) if calls else None
         if asked is None or all(row.state == states.DONE for row in self.leases.lock_latest(calls).values()):
@@ -204,7 +211,7 @@ class RetriedStepRepository(Repository):
         return calls
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
-        """Return the numbers of the given workflows that cannot continue, because a child task has been purged."""
+        """Return the numbers of the given workflows that cannot continue, because a child task was deleted."""
         steps = self.tables.steps
         inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)
@@ -225,7 +232,10 @@ class RetriedStepRepository(Repository):
         return bool(set(called.scalars()) - {None, *(row.task_id for row in chain)})
 
     def copy(self, plan: RetryPlan, new: int) -> None:
-        """Copy a workflow's steps to the new task that retries it, except for the steps that must run again."""
+        """Copy a workflow's recorded steps to the new task that retries it, so that the retry does not repeat them.
+
+        Unnamed cleanup steps that ran after the failed step are not copied, so that they can run again.
+        """
         steps = self.tables.steps
         # Steps up to the failed one keep their numbers. Later steps that the plan keeps get negative numbers.
         places = {number: -place for place, number in enumerate(plan.kept, 1)}

@@ -1,6 +1,7 @@
-"""Track the tasks that workers postponed because their task function is paused (clause 4.17).
+"""Track the tasks that workers postponed during a pause (clause 4.17).
 
-`queue.unpause()` makes these tasks claimable again.
+When several tasks fail in a row, a worker pauses retries: it postpones most tasks that have failed before, instead of
+running them. `queue.unpause()` makes these tasks claimable again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ from recovery.storage.schema import Tables, in_state
 
 
 class PutOffRepository(Repository):
-    """Makes tasks claimable again after a paused worker postponed them, and signals workers to unpause."""
+    """Ends the pause in retries that workers begin when several tasks fail in a row.
+
+    It makes the postponed tasks claimable again, and signals the workers to resume retrying.
+    """
 
     def count_unpause(self, queue: str, by: str | None) -> None:
         """Record that a queue was unpaused, by incrementing a counter that paused workers poll."""

@@ -71,8 +71,8 @@ class TaskRepository(PublicRepository):
     def resume(self, claim: Claim) -> Claim:
         """Renew a claim even if its lease has expired, and return a new claim. The old one becomes invalid.
 
-        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task no longer
-        counts as running and its queue is at its `running` limit.
+        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task was put back
+        in its queue when the lease expired, and the queue has now reached its `running` limit.
         """
         return self._units.write(lambda unit: ClaimRepository(unit).resume(claim), repeatable=True)
 
@@ -168,8 +168,8 @@ class TaskRepository(PublicRepository):
         If the task was retried, this cancels the latest retry. A workflow's open calls (the child tasks that it waits
         for) and questions are cancelled too. `by` and `why` record who cancelled the task and why.
 
-        Instead of a task id, you can pass the id of a message that you sent. If `by` is an `AuthContext`, the message
-        must be from that principal instead.
+        Instead of a task id, you can pass the `message_id` that the task was sent with. It is looked up among the
+        messages sent by the `principal` setting, or by `by.principal` if `by` is an `AuthContext`.
 
         With `chain=True`, all open descendants are also cancelled, even if the task itself has ended. The result is
         then True if any task was cancelled.
@@ -211,9 +211,12 @@ class TaskRepository(PublicRepository):
         Raises NotFound for an unknown id. Raises WrongState if the task is done or its budget is spent. A workflow's
         call or question also raises WrongState: retry the workflow instead.
 
-        If `by` is an `AuthContext`, only an operator may set `budget_usd`. An operator is also needed if the task
-        reached the hop or chain limit, or if another principal cancelled it. The same applies if the retry may repeat a
-        call that has `max_attempts=1`.
+        If `by` is an `AuthContext`, its principal must be listed in the `operators` setting in these cases:
+
+        - `budget_usd` is set.
+        - The task exceeded `max_hops` or `chain_tasks_max`, the limits on tasks that send further tasks.
+        - Another principal cancelled the task.
+        - The retry may repeat a workflow's call that has `max_attempts=1`.
         """
         options: dict[str, Any] = {"from_start": from_start, "budget_usd": budget_usd}
         return self._units.write(lambda unit: RetryRepository(unit).retry(task_id, by, why, expires_in, **options))
@@ -255,8 +258,9 @@ class TaskRepository(PublicRepository):
         case. `search` matches either. `since` and `until` filter by when the task was received. `ended_since` and
         `ended_until` filter by when it ended.
 
-        `error` matches a substring of an ended task's `reason` or an open task's `last_error`, ignoring case. `cause`
-        takes the `cause` of a `FailureGroup`. `text` combines `search` and `error`, and also matches function names.
+        `error` matches a substring of an ended task's `reason` or an open task's `last_error`, ignoring case. `text`
+        combines `search` and `error`, and also matches function names. To list the tasks of a `FailureGroup` (tasks
+        that failed in the same way), pass `cause=group.cause`.
 
         `argument` matches a whole value anywhere in the payload, such as `"77"`. To require a field name too, write
         `"order=77"`. Fields with names that suggest a secret never match.
