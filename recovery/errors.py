@@ -235,9 +235,11 @@ class Overloaded(RecoveryError):
 
 
 def reveals_commit_outcome(error: RecoveryError) -> bool:
-    """Return whether an error proves what is stored, when an operation is repeated after its COMMIT was lost.
+    """Return whether an error from a repeated write can be reported to the caller instead of `CommitUnknown`.
 
-    After any other error, it remains unknown whether that COMMIT succeeded.
+    If the connection is lost during COMMIT, the write may or may not be stored, so it is tried again. `Fenced` and
+    `PayloadCollision` result from reading what is stored, so they are definite answers. After any other error, it
+    remains unknown whether the first COMMIT succeeded.
     """
     return isinstance(error, Fenced | PayloadCollision)
 
@@ -259,5 +261,5 @@ def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
 
 
 def failed_steps(errors: list[BaseException]) -> list[int]:
-    """Return the step number of each `CallFailed` in a list of exceptions."""
+    """Return the numbers of the workflow steps that raised the `CallFailed` errors in a list of exceptions."""
     return [error.step for error in errors if isinstance(error, CallFailed) and error.step is not None]

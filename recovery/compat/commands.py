@@ -21,7 +21,7 @@ def explain(
 
 
 def with_former_check(words: list[str], flag: str) -> list[str]:
-    """Rewrite a bare `--check` in the command-line arguments to the option that now has its old meaning.
+    """Replace a `--check` that has no value with `flag` (`--check-options`) in the command-line arguments.
 
     In earlier releases, `recovery work --check` only validated the options. Now `--check` takes a command.
     """

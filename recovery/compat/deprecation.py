@@ -51,7 +51,10 @@ def accepts_settle(method: F) -> F:
 
 
 def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
-    """Wrap a method so that a warning callback receives the keyword arguments before each call."""
+    """Wrap a method so that each call first runs `warn_of_call`, which can emit a deprecation warning.
+
+    The callback receives the call's keyword arguments, so that it can check for a deprecated one.
+    """
 
     @wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:

@@ -65,7 +65,10 @@ V1_ROUTES: Final[Mapping[str, tuple[str, Shape]]] = {
 
 
 def is_v1_client(headers: Mapping[str, str]) -> bool:
-    """Return whether a request may come from a protocol 1 client (release 2c0ea14), which fails on unknown fields."""
+    """Guess from a request's headers whether the client uses protocol 1 (release 2c0ea14).
+
+    Such a client fails if a response has fields that it does not know.
+    """
     return PROTOCOL_HEADER not in headers and headers.get("User-Agent", "").startswith("Python-urllib/")
 
 
@@ -87,9 +90,9 @@ def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str |
 
 
 def without_traces(body: Any) -> Any:
-    """Return a request body without its `traceparent` fields, for a protocol 1 service (release 2c0ea14).
+    """Return a request body without its `traceparent` fields, which a protocol 1 service (release 2c0ea14) lacks.
 
-    The library adds these fields automatically, so they must not make a call fail.
+    The library adds these fields without being asked, so dropping them is better than failing the user's call.
     """
     if isinstance(body, list):
         return list(map(without_traces, body))
@@ -101,9 +104,10 @@ def without_traces(body: Any) -> Any:
 
 
 def without_carried(body: Any) -> Any:
-    """Remove the propagated context values (`carried` fields) from a request, for a service of release 0.4.0 or older.
+    """Return a request body without its `carried` fields, which services up to release 0.4.0 do not support.
 
-    The App adds these fields automatically, so they must not make a call fail.
+    These fields hold the sender's context variables. The App adds them to messages automatically, so dropping them is
+    better than failing the user's call.
     """
     if isinstance(body, list):
         return list(map(without_carried, body))
@@ -114,9 +118,10 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Adapt a task update for an HTTP service of release 0.2.0 (97fd088), which does not record cleanup steps.
+    """Remove the workflow details that a service of release 0.2.0 (97fd088) cannot store from a worker's task update.
 
-    Step annotations that the old service does not support are replaced with the closest supported kind, or dropped.
+    That release does not record whether a workflow step is a cleanup, that is, was taken while handling an exception.
+    It also lacks some kinds of `StepNote`. Those are replaced with the closest kind that it has, or dropped.
     """
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
     notes = update.notes and [
@@ -128,7 +133,10 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Adapt a task update for a service of release 688dd75, by removing the step arguments and annotations."""
+    """Remove the workflow details that a service of release 688dd75 cannot store from a worker's task update.
+
+    These are the arguments of the workflow's new step, and all `StepNote` records.
+    """
     # If the handler wrapped the failure in its own error, omit the failed step: the service would delete the steps
     # after it.
     failed_step = None if update.is_wrapped else update.failed_step

@@ -32,7 +32,7 @@ class FormerLoopMethods:
         self.connection_restored()
 
     def note(self) -> None:
-        """Do nothing. This deprecated method sends a heartbeat in a worker, but other loops have no heartbeat."""
+        """Do nothing. `Worker` overrides this deprecated method to send a heartbeat. `Dispatcher` sends none."""
 
 
 class FormerWorkerMethods:

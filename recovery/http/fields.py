@@ -98,9 +98,10 @@ def checked_type(value: object, name: str, kind: type) -> Any:
 
 
 def checked_by(schema: Schema, check: Callable[[Any, str], Any]) -> Field:
-    """Return a request field that is validated by the given function, such as one from `model.validation`.
+    """Return a request field that is validated by calling `check(value, field_name)`.
 
-    The function receives only the value and the field's name, so it cannot test the token's rights.
+    The functions in `model.validation` have this signature. If validation depends on the caller's permissions, create a
+    `Field` directly instead, because `check` does not receive the request.
     """
     return Field(schema, lambda value, name, _: check(value, name))
 

@@ -78,10 +78,10 @@ def check_names(names: Iterable[str], allowed: Container[str], kind: str = "fiel
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
-    """Validate a JSON message's destination queue and field names, and return its other fields.
+    """Check that the token may send a JSON message to the queue in its `to` field. Return the message without `to`.
 
-    Raises Problem if a field is unknown, if the token may not send to the queue, or if the reply would go to someone
-    other than the sender.
+    Raises Problem if the token may not, if a field is not in `allowed`, or if `reply_to` names someone other than the
+    sender.
     """
     if not isinstance(item, dict):
         raise Problem(422, "A message must be a JSON object.")
@@ -135,8 +135,8 @@ def number_of(text: str, name: str) -> float:
 
 
 def owner_prefix(access: Access) -> str:
-    """Return the prefix that the service adds to the names of a principal's workers.
+    """Return the prefix, such as `http:alice/`, that the service adds to the names of workers that use this token.
 
-    Workers that connect directly to the database do not have this prefix.
+    The prefix shows whose worker claimed a task. Workers that connect directly to the database have none.
     """
     return f"http:{access.name}/"

@@ -34,8 +34,8 @@ Answers: TypeAlias = Mapping[int, tuple[str, Schema | None]]
 class Route:
     """An API route under `/v1`, which validates a request's inputs and calls the route function.
 
-    Unknown query parameters and body fields are refused if the client sends its protocol version in a header. A strict
-    route refuses unknown body fields from every client.
+    By default, unknown query parameters and body fields are ignored. A client can have them refused instead, by sending
+    the protocol version header. With `is_strict=True`, unknown body fields are always refused.
     """
 
     def __init__(

@@ -47,7 +47,7 @@ class TaskLogFilter(logging.Filter):
         super().__init__()
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Add the fields, and let every record pass."""
+        """Add the current task's details, such as `task_id`, to a log record. Never drop the record."""
         for name, value in task_fields(current_claim()).items():
             vars(record).setdefault(name, value)
         return True

@@ -25,7 +25,7 @@ AMBIGUOUS: Final = "The time is ambiguous, because its last number has no unit. 
 def parse_duration(text: str, unit: str = "seconds") -> float:
     """Parse a duration such as `1h30m`, and return its length in the requested unit. Raises ValueError.
 
-    A plain number is returned as it is.
+    A plain number, such as `90`, is taken to be in that unit already.
     """
     if (seconds := exact_span(text)) is not None:
         return float(seconds / UNIT_SECONDS[unit])
@@ -49,7 +49,7 @@ def parse_span(text: str) -> float | None:
 
 
 def exact_span(text: str) -> Fraction | None:
-    """Parse a duration such as `1h30m` into an exact number of seconds. Return None if the text is not a duration.
+    """Parse a duration such as `1h30m` into seconds, as a Fraction to avoid rounding. Return None for other text.
 
     The unit `M` is rejected, because it could mean either minutes or months.
     """

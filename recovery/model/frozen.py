@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 def fast_constructor(frozen: Callable[P, T]) -> Callable[P, T]:
-    """Return a faster constructor for a frozen dataclass with slots."""
+    """Return a function that creates instances of a frozen, slotted dataclass faster than calling the class does."""
 
     # The generated `__init__` calls `object.__setattr__` for each field, which is noticeable at thousands of tasks per
     # second. Instead, create a mutable object with the same fields, and then change its class.

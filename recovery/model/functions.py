@@ -153,7 +153,8 @@ class TaskFunction(Generic[C, P, R]):
     ) -> None:
         """Do not create this yourself: use `App.task`.
 
-        The worker supplies the first `filled_count` arguments. `defaults` are the default options of the messages.
+        `filled_count` is the number of leading parameters, such as the claim or the session, that the worker supplies
+        instead of the sender. `defaults` are the default options of the function's messages.
         """
         update_wrapper(self, function, updated=())
         self.function = function
@@ -425,7 +426,7 @@ class MessageMaker(Generic[P]):
     _own_transaction: bool = field(default=False, repr=False)
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """See `TaskFunction.message`."""
+        """Build a message with the options given to `using()`, without sending it. See `TaskFunction.message`."""
         if self._own_transaction:
             raise InvalidEnvelope(
                 "own_transaction=True works only with send() and send_async(), and without on(). Leave it out here.",
@@ -434,13 +435,13 @@ class MessageMaker(Generic[P]):
         return self._message(args, kwargs)
 
     def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
-        """See `TaskFunction.send`."""
+        """Ask a worker to call the function, using the options given to `using()`. See `TaskFunction.send`."""
         sender = _checked_sender(self._sender)
         ack: Ack = sender.send(self._message(args, kwargs), own_transaction=self._own_transaction)
         return ack
 
     async def send_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Ack:
-        """See `TaskFunction.send_async`."""
+        """Do what `send` does, without blocking the event loop."""
         sender = _checked_sender(self._sender)
         return await sender.send_async(self._message(args, kwargs), own_transaction=self._own_transaction)
 
@@ -453,13 +454,13 @@ class MessageMaker(Generic[P]):
     @overload
     def on(self, connection: AsyncBind) -> JoinedFunction[P, Coroutine[Any, Any, Ack]]: ...
     def on(self, connection: Bind | AsyncBind) -> JoinedFunction[P, Any]:
-        """See `TaskFunction.on`."""
+        """Send in your own transaction: `export.using(delay=60).on(session).send(7)`. See `TaskFunction.on`."""
         if connection is None:  # The sender would treat None as a send without a transaction to join.
             raise Misconfigured("on() takes a SQLAlchemy Session or Connection, not None.")
         return JoinedFunction(self, partial(_checked_sender(self._sender).send, bind=connection))
 
     def using(self, *, own_transaction: bool | None = None, **options: Unpack[MessageOptions]) -> MessageMaker[P]:
-        """See `TaskFunction.using`."""
+        """Return a copy with more message options added. See `TaskFunction.using`."""
         _check_options(options)
         is_own = self._own_transaction if own_transaction is None else own_transaction
         if type(is_own) is not bool:
@@ -479,7 +480,7 @@ class JoinedFunction(Generic[P, R]):
         return self._send(self._maker.message(*args, **kwargs))
 
     def using(self, **options: Unpack[MessageOptions]) -> JoinedFunction[P, R]:
-        """See `TaskFunction.using`."""
+        """Return a copy that also sets these message options, such as `delay`. See `TaskFunction.using`."""
         return JoinedFunction(self._maker.using(**options), self._send)
 
 
@@ -530,7 +531,7 @@ def _underlying_function(function: Any) -> Any:
 
 
 def _check_options(options: Mapping[str, object]) -> None:
-    """Raise InvalidEnvelope if `using()` got an unknown option, or a timedelta for `deadline` or `run_at`."""
+    """Raise InvalidEnvelope if `using()` got an unknown option, or a timedelta where a point in time is required."""
     # These mistakes are common among users of other libraries, so report them early. `send` validates the rest.
     for name, value in options.items():
         if name not in MessageOptions.__annotations__:

@@ -75,14 +75,14 @@ class TeamFile:
     mistakes: list[str]
 
     def of(self, *kinds: type[Kind]) -> list[Member[Kind]]:
-        """Return the team's members of the given kinds, such as workers or schedules, in file order."""
+        """Return the file's commands of the given kinds, in file order: `of(WorkOptions)` returns the workers."""
         members: list[Any] = [member for member in self.members if isinstance(member.options, kinds)]
         return members
 
 
 @dataclass(frozen=True)
 class Table:
-    """An unvalidated TOML table from a team file, with its file name and heading for error messages."""
+    """One unvalidated table of a `recovery up` TOML file, with the file name and heading for error messages."""
 
     kind: type[Options]
     name: str
@@ -122,7 +122,7 @@ def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def load_team_and_chdir(name: str, flags: dict[str, Any]) -> TeamFile:
-    """Parse a team's TOML file, and change the working directory to the file's folder.
+    """Parse the TOML file that tells `recovery up` what to run, and change the working directory to its folder.
 
     This raises an error only if the file cannot be read as TOML. All other errors are listed in the returned
     `TeamFile`.
@@ -158,9 +158,9 @@ def format_errors(place: str, kind: type[Options], errors: Iterable[OptionError]
 
 
 def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
-    """Yield an error for each worker or service that keeps old tasks for less time than another on its database.
+    """Yield an error for each worker or service that would delete old tasks that another one is configured to keep.
 
-    It would delete tasks that the other one is configured to keep.
+    This happens if both use the same database, but have different `retention` settings.
     """
     by_database: dict[object, dict[str, float]] = {}
     for member in members:
@@ -176,7 +176,7 @@ def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
 
 
 def _shared_keys(document: dict[str, Any], flags: dict[str, Any], folder: Path, errors: Mistakes) -> dict[str, Any]:
-    """Return the settings, such as the database URL, that apply to every TOML table in a team file.
+    """Return the settings, such as the database URL, that apply to every command in a `recovery up` TOML file.
 
     They come from the command line and from the file's top-level keys.
     """
@@ -229,12 +229,18 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
 
 
 def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
-    """Return whether a TOML table defines a worker named "limit". Earlier releases allowed that name."""
+    """Return whether a `[limit]` TOML table defines a worker named "limit", as earlier releases allowed.
+
+    Today that heading is for queue limits, which are written as `[limit.QUEUE]`.
+    """
     return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
 
 def _member(table: Table, shared: dict[str, Any], flags: dict[str, Any], errors: Mistakes) -> Member[Options] | None:
-    """Build a team `Member` from a TOML table. If a key or value is invalid, record the error and return None."""
+    """Parse a TOML table into the command that it defines, such as a worker or a schedule.
+
+    If a key or value is invalid, add the error to `errors` and return None.
+    """
     kind = table.kind
     name = table.name
     is_stored = table.kind in STORED
@@ -272,7 +278,7 @@ def _absolute(url: str, folder: Path) -> str:
 
 
 def missing_dependency_warnings(team: TeamFile) -> Iterator[str]:
-    """Yield a warning for each TOML table that depends on something missing from the team file.
+    """Yield a warning for each table in a `recovery up` TOML file that needs something the file does not define.
 
     An example is a schedule that sends to a queue for which the file has no worker.
     """

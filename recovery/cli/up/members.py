@@ -1,4 +1,4 @@
-"""Runs each member of a team in its own process, and restarts members that exit."""
+"""Runs each command of `recovery up`, such as a worker, in its own process, and restarts those that exit."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Member(Generic[Kind_co]):
 
     @contextmanager
     def applied(self) -> Iterator[Kind_co]:
-        """Activate the member's environment variables and schema for a `with` block, and yield its options."""
+        """Use this command's environment variables and database schema in a `with` block, and yield its options."""
         with with_variables(self.environment), self.options.applied():
             yield self.options
 
@@ -84,7 +84,7 @@ class Members(Processes):
 
 
 class NamedMembers(Members):
-    """Runs each member of a team in its own process, and prefixes each line of output with the member's name."""
+    """Runs each command of `recovery up` in its own process, and prefixes its output lines with the command's name."""
 
     def __init__(self, members: Sequence[Member[Options]]) -> None:
         self._output = Output([member.name for member in members])
@@ -105,4 +105,4 @@ class NamedMembers(Members):
             self._output.print_line(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
-        """Do nothing, because this class reports a killed process elsewhere, together with the member's name."""
+        """Suppress the base class's warning about a killed process. `_after` prints one that includes its name."""

@@ -1,4 +1,7 @@
-"""Prefixes each line that a team member or its subprocesses print with the member's name."""
+"""Merges the output of the processes that `recovery up` starts, prefixing each line with the process's name.
+
+Output from their own subprocesses gets the same prefix.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ class _Stream:
 
 
 class Output:
-    """Owns the output pipes of all team members. The pipes stay open when a member's process restarts."""
+    """Owns the pipes through which `recovery up` reads its child processes' output. The pipes outlive a restart."""
 
     def __init__(self, names: Sequence[str]) -> None:
         cells = max(map(cell_len, names))
@@ -64,9 +67,9 @@ class Output:
             self._poll.register(stream.read_end, select.POLLIN)
 
     def redirect_output(self, name: str) -> None:
-        """Redirect standard output and standard error to a team member's pipes.
+        """Redirect this process's standard output and standard error to the pipes that `recovery up` reads for `name`.
 
-        Call this in the member's own process.
+        Call this in the child process.
         """
         for (owner, target), stream in self._streams.items():
             if owner == name:
@@ -75,18 +78,18 @@ class Output:
             os.close(stream.write_end)
 
     def relay(self, seconds: float) -> None:
-        """Print the pending output of the team's processes. If there is none, wait a limited time for some."""
+        """Print the output that the child processes have written. If there is none, wait up to `seconds` for some."""
         ready = dict(self._poll.poll(seconds * 1000))
         for stream in self._streams.values():
             if stream.read_end in ready:
                 stream.relay()
 
     def flush(self, name: str) -> None:
-        """Forward the remaining output of a member that exited, including an unfinished last line."""
+        """Print the remaining output of a child process that exited, including an unfinished last line."""
         self.relay(0)
         for target in (STANDARD_ERROR, STANDARD_OUTPUT):
             self._streams[name, target].flush()
 
     def print_line(self, name: str, sentence: str) -> None:
-        """Print a message to standard error, prefixed with the member's name."""
+        """Print a message about a child process to standard error, prefixed with that process's name."""
         self._streams[name, STANDARD_ERROR].write([sentence])

@@ -1,4 +1,7 @@
-"""Validates a team, stores its schedules, webhooks and limits, and starts its members."""
+"""Carries out the TOML file of `recovery up`.
+
+It validates the file, stores its schedules, webhooks and limits, and starts its workers and other processes.
+"""
 
 from __future__ import annotations
 
@@ -34,9 +37,9 @@ MISTAKE_CHARACTERS_MAX: Final = 1_000
 
 
 def run_team(team: TeamFile, link_for: str) -> int:
-    """Run a team until a signal stops it, and return the exit code.
+    """Run the processes that a `recovery up` TOML file defines until a signal stops them. Return the exit code.
 
-    If the team's configuration has errors, print them all and start nothing.
+    If the file has errors, print them all and start nothing.
     """
     if mistakes := _prepare(team):
         for mistake in mistakes:
@@ -53,7 +56,11 @@ def run_team(team: TeamFile, link_for: str) -> int:
 
 
 def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
-    """Return a team member's options, with its links to the web interface filled in."""
+    """Return a command's options, with the settings added that it needs to link to the web interface.
+
+    The HTTP service gets the user for whom it prints a sign-in link. A dispatcher that notifies people of questions
+    gets that service's URL, unless it already has a `page_url`.
+    """
     # The service prints a sign-in link for the user `link_for`.
     if isinstance(options, ServeOptions):
         return replace(options, link_for=link_for)
@@ -65,7 +72,7 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 
 def _prepare(team: TeamFile) -> list[str]:
-    """Validate the team, migrate the database, and store the team's webhooks, limits and schedules.
+    """Validate a `recovery up` TOML file, migrate the database, and store the file's webhooks, limits and schedules.
 
     Return the error messages. Once an error is found, the remaining stages do not change the database.
     """
@@ -79,9 +86,9 @@ def _prepare(team: TeamFile) -> list[str]:
 
 
 def _check(members: Sequence[Member[Options]], find_mistakes: Callable[[Any], list[OptionError]]) -> list[str]:
-    """Validate the options of team members, and return the error messages.
+    """Validate the options of commands from a `recovery up` TOML file, and return the error messages.
 
-    Each member is validated in its own subprocess, because validation imports the user's code.
+    Each command is validated in its own subprocess, because validation imports the user's code.
     """
     reports = [Note(REPORT_BYTES) for _ in members]
 
@@ -110,7 +117,7 @@ def _write(report: Note, mistakes: list[str]) -> None:
 
 
 def _store(team: TeamFile) -> list[str]:
-    """Add or replace the team's webhooks, limits and schedules in the database.
+    """Store the webhooks, limits and schedules of a `recovery up` TOML file, replacing any with the same name.
 
     Return an error message for each one that is refused, such as a webhook whose name is already used by a token.
     """
@@ -130,9 +137,9 @@ def _store(team: TeamFile) -> list[str]:
 
 
 def _report_unlisted(team: TeamFile) -> None:
-    """Print a note for each schedule, webhook or limit that is in the database but not in the team file.
+    """Print a note for each schedule, webhook or limit that is in the database but not in the `recovery up` file.
 
-    These are not removed, because a person or another team may have added them.
+    These are not removed, because they may have been added by hand or from another TOML file.
     """
     with open_database(Queue, team.url, team.table_prefix) as queue:
         stored = {("schedule", schedule.name) for schedule in queue.schedules() if not schedule.paused}

@@ -1,4 +1,4 @@
-"""Parses one TOML table of a team file as the options of a command.
+"""Parses one table of a `recovery up` TOML file as the options of a command, such as `recovery work`.
 
 The keys, types and limits are taken from the command's own option definitions, so they are not repeated here.
 """

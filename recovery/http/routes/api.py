@@ -45,7 +45,10 @@ class Api:
         ]
 
     def _endpoint(self, methods: Mapping[str, Route]) -> Callable[[Request], Awaitable[Response]]:
-        """Return the Starlette endpoint for one path. It requires a token, and returns errors as problem+json."""
+        """Return the Starlette endpoint for one URL path, which authenticates a request and dispatches it by method.
+
+        Errors become `application/problem+json` responses.
+        """
         service = self._service
 
         async def answer(request: Request) -> Response:

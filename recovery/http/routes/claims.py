@@ -73,7 +73,7 @@ def resume(context: Context, claim: OwnClaim) -> Response:
 def checkpoint(
     context: Context, claim: OwnClaim, data: Annotated[Any, ANY.described("Up to 64 KiB.")] = None
 ) -> Response:
-    """Store a checkpoint for later attempts."""
+    """Save a claimed task's progress as JSON, so that a later attempt can continue from there."""
     context.queue.checkpoint(claim, data)
     return JsonResponse({"state": "running"})
 
@@ -95,7 +95,7 @@ def fail(
     retryable: Annotated[bool, RETRYABLE] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """Fail the current attempt."""
+    """Report that the current attempt failed. The task then either gets another attempt or ends as failed."""
     return JsonResponse({"state": context.queue.fail(claim, reason, retryable=retryable, delay=delay)})
 
 
@@ -106,5 +106,5 @@ def release(
     began: Annotated[bool, BEGAN] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """Release the task. The attempt does not count."""
+    """Return a claimed task to its queue. The attempt does not count toward `max_attempts`."""
     return JsonResponse({"state": context.queue.release(claim, began=began, delay=delay)})

@@ -35,7 +35,7 @@ routes: Final = Routes()
 def _check_may_continue(task: Task, access: Access) -> None:
     """Raise Problem unless the token may send to the task's queue.
 
-    Even an operator needs this permission, because a follow-up message to an agent contains new content.
+    A follow-up gives the agent new instructions, just as a new message does. So even an operator needs this permission.
     """
     checked_target({"to": task.queue}, access, frozenset())
 

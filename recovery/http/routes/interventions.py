@@ -92,7 +92,7 @@ def show_retry_warnings(
         bool, flag_in_query("from_start", "true: return the warnings for a retry from the start.")
     ] = False,
 ) -> Response:
-    """List what a retry of a task may repeat or skip."""
+    """Return warnings to read before retrying a task: which of its work may run twice, and which may be skipped."""
     # Warnings mention steps, so they are hidden from a token that may not read the payload.
     task_ids = [] if task.payload is None else [task.task_id]
     warnings = context.queue.retry_warnings(task_ids, from_start=from_start)
@@ -104,5 +104,5 @@ def show_retry_warnings(
 def resolve(
     context: Context, task: VisibleTask, why: Why = None, result: Annotated[Any, RESULT] = NO_RESULT
 ) -> Response:
-    """Resolve a task that ended without a result. Requires an operator's token."""
+    """Give a result to a task that ended without one, or mark it as dealt with. Requires an operator's token."""
     return JsonResponse(asdict(context.queue.resolve(task.task_id, result, by=actor(context.access), why=why)))

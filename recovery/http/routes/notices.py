@@ -1,4 +1,7 @@
-"""Routes for remote programs that notify people of open questions. They claim each notice and report its delivery."""
+"""Routes for remote programs that notify people when a task asks them a question.
+
+Each such notification is called a notice. A program claims a notice, delivers it, and reports the outcome.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ routes: Final = Routes()
 
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
-    """Validate a list of people, and check that the token may deliver question notices to them."""
+    """Validate a list of people's names, and check that the token may notify them of the questions they were asked."""
     people = checked_names(value, name)
     access = context.access
     # Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
@@ -59,7 +62,7 @@ def claim_notice(
     page_url: Annotated[str, TEXT.described("The base URL of links to questions, such as https://queue.example.")],
     worker: Annotated[str, WORKER.described("The name of the dispatcher.")] = "dispatcher",
 ) -> Response:
-    """Claim the longest-waiting notice of an open question, in order to deliver it."""
+    """Claim the longest-waiting notice (a notification about an open question), in order to deliver it."""
     runtime = context.queue.runtime
     origin = checked_page_url(page_url)
     runtime.add_notices(recipients)
@@ -68,7 +71,7 @@ def claim_notice(
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
-    """Return the notice of a question, with its title removed if the token may not see that title."""
+    """Return a notification about a question, with its title removed if the token may not see that title."""
     body = json.loads(notice.payload)
     # The title is that of the request, which is the top-level task that led to the question.
     request = None if body["title"] is None else context.queue.task(body["root"])
@@ -79,7 +82,7 @@ def _visible_part(notice: Delivery, context: Context) -> Delivery:
 
 @routes.add("POST", "/notices/renew", {200: ("The lease is renewed.", object_of({"lease_until": NUMBER}))})
 def renew_notice(context: Context, claim: OwnNotice) -> Response:
-    """Renew the lease on a notice."""
+    """Renew the lease on a claimed notice (a notification about a question), to get more time to deliver it."""
     return JsonResponse({"lease_until": context.queue.runtime.renew_notice(claim).lease_until})
 
 
@@ -95,12 +98,12 @@ def settle_notice(
     ] = True,
     delay: Annotated[float | None, DELAY] = None,
 ) -> Response:
-    """Record the outcome of a notice's delivery."""
+    """Report whether a claimed notice (a notification about a question) was delivered."""
     outcome = {"error": error, "permanent": permanent, "reached": reached, "delay": delay or 0.0}
     return JsonResponse({"state": context.queue.runtime.settle_notice(claim, delivered=delivered, **outcome)})
 
 
 @routes.add("GET", "/notices/{person}", {200: ("Whether such a question exists.", object_of({"has_open": BOOLEAN}))})
 def has_open_notices(context: Context, person: Annotated[tuple[str, ...], PERSON]) -> Response:
-    """Check whether an open question to a person has yet to be delivered."""
+    """Check whether a person has an open question of which they have not been notified yet."""
     return JsonResponse({"has_open": context.queue.runtime.has_open_notices(person)})

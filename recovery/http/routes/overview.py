@@ -31,7 +31,7 @@ def show_overview(
 
 @routes.add("GET", "/workload", {200: ("The workload.", WORKLOAD)})
 def show_workload(context: Context) -> Response:
-    """Return the rates and slots of each queue, and the run times of each function. Requires an operator's token."""
+    """Return each queue's throughput and busy workers, and each function's run times. Requires an operator's token."""
     _check_operates(context)
     return JsonResponse(asdict(context.service.queue.workload()))
 

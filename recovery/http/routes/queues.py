@@ -51,9 +51,9 @@ ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can t
 
 
 def worked_queues(*, or_operator: bool = False) -> Parameter:
-    """Declare a route argument for the queues that a request names, in its path and its `also` query parameter.
+    """Declare a route argument that lists the queue in the URL path, plus any more that are given as `?also=NAME`.
 
-    The token must be allowed to work on all of them. A route can choose to accept any operator's token too.
+    The token must be allowed to work on all of them. With `or_operator=True`, any operator's token is accepted too.
     """
 
     def read(context: Context) -> list[str]:

@@ -1,7 +1,8 @@
-"""Routes and fields with which a remote worker reads and stores the steps of a task.
+"""Routes and fields with which a remote worker reads and stores the steps of a workflow.
 
-The service builds each step itself from validated fields. A worker can supply a step's result only for a `once()` step,
-whose function runs in the worker.
+A step is an operation such as `task.call()` or `task.sleep()`, which is stored so that it is not repeated when the
+handler runs again. The service builds each step itself from validated fields. A worker can supply a result only for
+`task.once(function)`, because that function runs in the worker.
 """
 
 from __future__ import annotations
@@ -121,7 +122,10 @@ WAITING_STEP: Final = routes.named("Step", fields_schema({**HEAD, **KINDS_FIELDS
 
 
 def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
-    """Parse the step that a worker sends when it suspends its task. This may read the database."""
+    """Parse a worker's JSON description of what its workflow will wait for, such as a child task or a delay.
+
+    This may read the database, to check the token's permissions.
+    """
     if isinstance(item, dict) and "kept" in item and item.get("kind") in list(StepKind):
         fields = {"kept": KEPT, **FIELDS_BY_KIND[StepKind.SLEEP]}
         build = _kept_step
@@ -136,7 +140,7 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    """Build a step for a retried task that reuses a step of the original task."""
+    """Build a workflow step that refers to a step stored before the task was retried, so that the retry reuses it."""
     with suppress(Fenced):  # The exchange reports a lost claim for this update, without failing the others.
         # A kept call that is not done is sent again, so the token needs the same right as for a new call.
         for call in context.queue.runtime.steps(claim, values["kept"]):
@@ -207,7 +211,7 @@ def list_steps(
     claim: WorkedClaim,
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
-    """Return the steps that a claimed task has taken. To add a step that waits, use `POST /v1/exchanges`."""
+    """Return a claimed workflow's stored steps, such as calls and sleeps. `POST /v1/exchanges` adds steps that wait."""
     return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
@@ -218,7 +222,7 @@ REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string"
 def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
-    """Record that a `once` step is about to run its function, so that a retry can warn of a repeat. Safe to repeat."""
+    """Record that `task.once()` is starting its function, so a retry can warn that it may have run. Safe to repeat."""
     return JsonResponse(
         {"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))}
     )
@@ -235,7 +239,7 @@ def add_once(
     arguments: Annotated[str | None, ARGUMENTS] = None,
     is_cleanup: Annotated[bool, IS_CLEANUP] = False,
 ) -> Response:
-    """Store the result of a function as a step. Safe to repeat."""
+    """Store the result of a `task.once()` call, so that its function is not called again. Safe to repeat."""
     step = new_steps.once_step(number, name, value, context.queue.settings)
     context.queue.runtime.add_once(claim, replace(step, name=step_name, arguments=arguments, is_cleanup=is_cleanup))
     return Response(status_code=204)

@@ -68,14 +68,15 @@ class Incoming(ABC):
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
-        """Return the response to an unsigned handshake request, or None if this request is not a handshake."""
+        """Answer an unsigned challenge with which a sender verifies the URL. Return None for any other request."""
         return None
 
     @abstractmethod
     async def signed_body(self) -> bytes:
         """Verify the signature, and return the raw body. Raises Problem if the signature is invalid.
 
-        A body that is too large is truncated.
+        To save memory, an oversized body is cut off one byte past the size limit. `event` can then still detect and
+        refuse it.
         """
 
     @abstractmethod
@@ -122,8 +123,8 @@ class Incoming(ABC):
 class FromGitHub(Incoming):
     """A webhook request from GitHub.
 
-    GitHub signs the body but not the headers. Duplicate detection therefore uses the body, and so does the choice of
-    how to decode it.
+    GitHub signs only the body, so the headers could be forged. This class therefore uses the body to detect duplicates,
+    and to tell JSON from form encoding.
     """
 
     id_header = "X-GitHub-Delivery"

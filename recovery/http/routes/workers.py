@@ -112,6 +112,6 @@ async def forget_worker(context: Context, owner: Owner) -> Response:
 
 @routes.add("GET", "/token", {200: ("The token.", TOKEN)})
 async def show_token(context: Context) -> Response:
-    """Return what your token allows, and the settings for workers."""
+    """Return your token's permissions, and the settings that workers need, such as the lease time and size limits."""
     limits = {name: getattr(context.queue.settings, name) for name in REPORTED_SETTINGS}
     return JsonResponse(asdict(context.access) | limits | {"request_bytes_max": BODY_BYTES_MAX, "protocol": PROTOCOL})

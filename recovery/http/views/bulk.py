@@ -71,7 +71,7 @@ async def confirm(site: Site, request: Request, access: Access) -> Response:
 
 
 async def act(site: Site, request: Request, access: Access) -> Response:
-    """Retry, close or cancel the next batch of tasks, and show the progress."""
+    """Apply a bulk action, such as retry or cancel, to the next batch of matching tasks, and show the progress."""
     call = site.service.call
     queue = site.service.queue
     fields: dict[str, Any] = await checked_form(request, CONFIRMED_BYTES_MAX)
@@ -96,7 +96,10 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Retry, close or cancel a batch of tasks, and record the progress in the form fields for the next batch."""
+    """Retry, cancel or close a batch of tasks. Closing marks an unsuccessful task as needing no more attention.
+
+    The progress is recorded in `fields`, the form fields that are submitted with the next batch.
+    """
     call = site.service.call
     queue = site.service.queue
     by = actor(access)

@@ -34,7 +34,7 @@ class Chart:
 
 
 class Charts:
-    """A cache for the chart of each period, and for the workload figures."""
+    """A cache for the overview page's statistics: the activity charts of the last hour and day, and the workload."""
 
     def __init__(self, site: Site) -> None:
         self._site = site

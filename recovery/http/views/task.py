@@ -25,7 +25,7 @@ CHAIN_MAX: Final = 1_000
 
 
 async def show(site: Site, request: Request, access: Access) -> Response:
-    """Show a task's detail page, with its history and the tree of all tasks in its request."""
+    """Show a task's detail page, with its history and the tree of all tasks that share its top-level task."""
     service = site.service
     story = await service.explain(await service.find_visible(request.path_params["task"], access), access)
     task = story.task
@@ -65,7 +65,7 @@ def can_retry(task: Task, access: Access) -> bool:
 
 
 def can_resolve(task: Task) -> bool:
-    """Return whether a task's page should show an operator the form for resolving the task."""
+    """Return whether a task's page should let an operator enter its result by hand, or close it without one."""
     # For a workflow's child task, `Queue.resolve` may still refuse.
     return task.reason is not None and not (task.retried_as or task.is_question)
 

@@ -65,7 +65,7 @@ def _without_punctuation(address: str) -> str:
 
 
 def is_long(question: Task) -> bool:
-    """Return whether a question is too long to show in full on the overview page."""
+    """Return whether a question that a task asks a person is too long to show in full on the overview page."""
     text = question.payload["question"]
     choices = question.payload["choices"]
     return len(text) + sum(map(len, choices)) > 400 or text.count("\n") > 5 or len(choices) > 6

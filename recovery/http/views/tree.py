@@ -1,4 +1,4 @@
-"""Lays out the tasks of a request as a tree, with a bar for each task on a shared time axis."""
+"""Lays out a top-level task and its descendants as a tree, with a bar for each task on a shared time axis."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BAR_PERCENT_MIN: Final = 0.8
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One task's row in the timeline of a request.
+    """One task's row in the timeline that shows a top-level task and its descendants.
 
     The row has two bars: `life` spans the task's whole lifetime, and `work` spans its last attempt. Each bar is a
     (start, width) pair, in percent of the time axis.
@@ -31,7 +31,10 @@ class Branch:
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """The rows of a request's tasks, with children after their parent, and the request's total duration and cost."""
+    """The timeline of a top-level task and its descendants, with their overall duration and total cost.
+
+    `branches` has one row for each task, with children after their parent.
+    """
 
     branches: list[Branch]
     seconds: float
@@ -39,7 +42,7 @@ class Tree:
 
 
 def tree_of(chain: Sequence[Task], now: float) -> Tree:
-    """Build the timeline tree from the tasks of one request. There must be at least one task."""
+    """Build the timeline of a top-level task and its descendants. `chain` lists these tasks, and must not be empty."""
     start = min(task.received_at for task in chain)
     seconds = max(max(task.ended_at or now for task in chain) - start, 0.001)
 

@@ -24,7 +24,7 @@ def checked_template(template: object, option: str = "title") -> str:
 
 
 def checked_key_template(template: object, option: str) -> str:
-    """Validate and return a template for a task key or an event name.
+    """Validate and return a webhook's template, such as `issue-{issue.number}`, for a task's `key` or an event's name.
 
     Raises InvalidEnvelope if the template is malformed, or if its result would always be too long.
     """
@@ -51,7 +51,7 @@ def title_of(template: str | None, body: Any) -> str | None:
 
 
 def text_key_of(template: str, body: Any, option: str) -> str:
-    """Build a task key or an event name from a template and a webhook's request body.
+    """Fill in a template, such as `issue-{issue.number}`, from a webhook's body to get a task's `key` or an event name.
 
     Raises InvalidEnvelope if a field is missing or the result is invalid. The error does not quote the body.
     """

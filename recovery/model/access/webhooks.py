@@ -42,8 +42,9 @@ class RefusedDelivery:
 class Webhook:
     """An HTTP endpoint that turns signed requests from another system into tasks or events.
 
-    `to` is their queue, and `name` is their sender. `refused` lists the deliveries that were refused in the last 3
-    days, newest first. `Queue.create_webhook` describes the options, and is the only method that returns the `secret`.
+    These go to the queue `to`, with the webhook's `name` as their sender. `refused` lists the deliveries that were
+    refused in the last 3 days, newest first. See `Queue.create_webhook` for the other fields. Only that method fills in
+    `secret`.
     """
 
     name: str
@@ -131,9 +132,10 @@ def limits_of(webhook: Webhook) -> dict[str, Any]:
 
 
 def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Return the message options for the task that a delivery creates.
+    """Return the options (title, key, budget and expiry) of the task that a webhook delivery creates.
 
-    Raises InvalidEnvelope if the webhook's key template cannot be expanded with the delivery's body.
+    Raises InvalidEnvelope if the webhook's `key` is a template, such as `issue-{issue.number}`, that cannot be filled
+    in from the delivery's body.
     """
     key = None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
     return limits_of(webhook) | {"title": title_of(webhook.title, event.body), "key": key}

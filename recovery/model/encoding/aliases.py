@@ -36,7 +36,7 @@ def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
 def with_input_names(value: Any, kind: Any) -> Any:
     """Return a copy of a JSON value with its keys renamed to the names that pydantic expects for the given type.
 
-    If a field is already present under an expected name, that entry is used.
+    A field's key is not renamed if the value already has that field under a name that pydantic accepts.
     """
     origin = get_origin(kind)
     arguments = get_args(kind)

@@ -98,7 +98,10 @@ class Reader:
 
 
 def serialize_by_class(value: Any) -> Any:
-    """Serialize a value with pydantic. Return it unchanged if the result could not be parsed back to an equal value."""
+    """Convert a value to JSON data with pydantic, using the value's own class in place of a type annotation.
+
+    If that fails, or the data cannot be parsed back to an equal value, return the original value.
+    """
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]
         plain = value if reader is None else reader.dump(value)
@@ -261,9 +264,10 @@ def _new_adapter(annotation: Any) -> Any:
 
 
 def _adapter_with_dates(annotation: Any) -> Any:
-    """Build a pydantic adapter that can handle date fields while freezegun is in use.
+    """Build a substitute for pydantic's `TypeAdapter` that works in tests that fake the clock with freezegun.
 
-    Return None if the type has no affected date fields, or if pydantic does not support it.
+    freezegun can stop pydantic from recognizing date and datetime fields. Return None if the type has no such
+    unrecognized field, or if pydantic does not support the type.
     """
     import pydantic
     from pydantic_core import SchemaSerializer, SchemaValidator

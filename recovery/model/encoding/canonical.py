@@ -50,7 +50,7 @@ def retry_message_id(task_id_before: str, message_id: str) -> str:
 
 
 def own_message_id(message_id: str) -> str:
-    """Return the sender's original message id, removing the prefix that a retry adds."""
+    """Return a message id as its sender chose it, without the prefix that is added when the task is retried."""
     return message_id[OWN_ID_AT:] if message_id.startswith(RETRY_PREFIX) else message_id
 
 

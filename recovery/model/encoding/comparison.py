@@ -15,9 +15,10 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """The kinds of information that a value can lose when it is sent as JSON, although it still compares equal.
+    """The ways in which a value can lose information in a JSON round trip, and still compare equal to the original.
 
-    Each member's value is the warning to show to the user.
+    For example, a datetime keeps its UTC offset but loses its time zone. Each member's value is the warning to show to
+    the user.
     """
 
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"

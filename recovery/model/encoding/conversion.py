@@ -24,7 +24,10 @@ from recovery.model.messages import Envelope, Message
 
 
 def is_model(value: object) -> bool:
-    """Return whether a value is an instance of a pydantic model or a dataclass, other than `Message` or `Envelope`."""
+    """Return whether a value is a pydantic model or dataclass instance that should be converted to JSON.
+
+    This library's own `Message` and `Envelope` are excluded, so that returning one from a handler is an error.
+    """
     kind = type(value)
     # Returning a message from a handler must raise an error. The author meant to send it, and would not notice if it
     # were stored as the result instead.
@@ -44,7 +47,7 @@ class Conversion:
         self._values_left = values_max
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
-        """Return a copy of a value with its models converted to JSON values, down to the given depth."""
+        """Return a copy of a value with its pydantic models and dataclasses converted to JSON values, `levels` deep."""
         plain = self._converted(value, levels, in_dataclass)
         if self._must_arrive and not in_dataclass and plain is not value and is_model(value):
             self._check_round_trip(value, plain)
@@ -123,9 +126,10 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """A JSON conversion that also accepts other collections, non-string keys, and subclasses of str, int or float.
+    """A `Conversion` to JSON values that accepts more types than its base class.
 
-    The original types are lost, unless the receiving function has type annotations that restore them.
+    It also converts any sequence or mapping, non-string keys, and subclasses of str, int or float. The original types
+    are lost, unless the receiving function has type annotations that restore them.
     """
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:

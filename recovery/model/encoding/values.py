@@ -47,7 +47,11 @@ def plain_argument(
 
 
 def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
-    """Return whether an argument can be sent as plain JSON although it does not match its type annotation."""
+    """Return whether an argument that does not match its type annotation can still be sent, with a warning.
+
+    This is for `check_arguments="warn"`. The value must survive a JSON round trip unchanged, and the mismatch must not
+    be one that makes a worker postpone the task.
+    """
     try:
         plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))
         if first_difference(value, plain) is not None:
