@@ -135,7 +135,10 @@ class TaskOptions(TypedDict, total=False):
 
 
 class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
-    """A read-only mapping from names to an App's task functions. Aliases also work as keys, but are not listed."""
+    """A read-only mapping from names to an App's task functions.
+
+    A function can also be looked up by one of its aliases. Iterating over the mapping does not yield the aliases.
+    """
 
     def __init__(self, routes: Mapping[str, Route | FunctionRoutes]) -> None:
         self._routes = routes
@@ -207,17 +210,18 @@ class _DecoratorSupplyingTwoArguments(Protocol):
 class App:
     """An application's task functions and handlers, and its database. Run it with `recovery work --app MODULE:NAME`.
 
-    - `session`: a `sessionmaker`, `async_sessionmaker` or `scoped_session`. Its database is the App's, and functions
+    - `session`: a `sessionmaker`, `async_sessionmaker` or `scoped_session`. The App uses its database, and functions
       with `session=True` get their sessions from it. You can also assign `app.session` later.
     - `url`: the App's database or service, if it has no sessions. With neither, the default of `Queue.open` applies.
     - `principal`: the sender name on the tasks that the App sends.
-    - `defaults`: options of `task` and of `queue` for all its functions and queues, such as `dict(keep="1h")`. Their
-      own options win. Handlers get those options that `handler` has.
-    - `carry`: context variables whose text goes with each send. The worker sets them for the attempt and its hooks.
-    - `check_arguments`: the default for that option of `task`.
+    - `defaults`: default options for every `@app.task` and `app.queue`, such as `dict(keep="1h")`. An option that you
+      pass there overrides its default. The defaults also apply to `@app.handler`, if it has the same option.
+    - `carry`: context variables, such as a request id, whose values are sent as strings with each task. The worker sets
+      the variables to those strings while it runs the task and its hooks.
+    - `check_arguments`: the default for `@app.task(check_arguments=...)`.
 
-    It also takes the other settings of `Queue.open`, such as `attempts_max`, which then hold for its senders and its
-    workers. Creating an App connects to nothing.
+    An App also takes the other settings of `Queue.open`, such as `attempts_max`. They apply both when it sends tasks
+    and in its workers. Creating an App does not open a connection.
 
     `app.tasks[name]` is the task function with that name or alias.
     """
@@ -249,10 +253,14 @@ class App:
         self.failure_hooks: list[Callable[..., Any]] = []
 
     def get_queue(self) -> Queue:
-        """Return the `Queue` that a `send` from here would use, to wait for a task or cancel it, for example.
+        """Return the App's `Queue`, for operations such as waiting for a task or cancelling it.
 
-        In a handler, that is the worker's, and in a test the test's, so call this where you need it. The App closes it.
-        Inside a function with `session=True`, its `send`, `send_all` and `emit` join that function's transaction.
+        This is the queue that a task function's `send` would use at this moment: the worker's queue inside a handler,
+        and the test queue in a test. So call this method each time, instead of keeping its result. You do not need to
+        close the queue, because the App does that.
+
+        Inside a function with `session=True`, the queue's `send`, `send_all` and `emit` are part of that function's
+        transaction.
         """
         return self.database.queue()
 
@@ -350,18 +358,21 @@ class App:
         - `name`: identifies the function in messages. The default is its own name, without the module.
         - `aliases`: former names, so that tasks sent before a rename still run.
         - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages.
-        - `check_arguments`: with "warn", a JSON value that does not fit its annotation is passed on as it is.
+        - `check_arguments`: what to do with an argument that does not match its type annotation. The default, "raise",
+          rejects it. "warn" gives a warning, and passes the JSON value to the function unchanged.
         - `permanent`: exception classes that fail the task without further attempts.
         - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
         - `every`: instead of `cron`, an interval of at least five seconds, such as `"90s"`.
-        - `missed`, `overlap`: as in `Queue.add_schedule`. Without `overlap`, times are skipped while a task is open.
+        - `missed`, `overlap`: as in `Queue.add_schedule`. Unless `overlap` is true, a scheduled run is skipped if the
+          previous one has not ended.
         - `timeout_seconds`, `backoff`, `approval`, `approval_valid_seconds`: as in `handler`.
 
-        Three options make the worker pass an argument ahead of those in the message. The claim comes first, and `steps`
-        cannot be combined with `session`.
+        Three options make the worker pass an extra argument, before the arguments that were sent. The claim comes
+        first, and `steps` cannot be combined with `session`.
 
         - `claim=True` passes the `Claim`.
-        - `steps=True` passes the `Steps` object, which a handler receives as `task`.
+        - `steps=True` passes a `Steps` object, for taking workflow steps. It is the same as a handler's `task`
+          argument.
         - `session=True` passes a session from the App's factory. The worker commits the session's changes in the
           transaction that finishes the task. To use another factory for this function, pass it instead of True.
         """
@@ -425,9 +436,10 @@ class App:
         approval: str | None = None,
         approval_valid_seconds: Duration | None = None,
     ) -> None:
-        """Set the options that all task functions of a queue share. They mean the same as in `handler`.
+        """Set options for all task functions of one queue, as in `app.queue("mail", slots=4)`.
 
-        A function's own `approval` takes precedence. Calling this again without `approval` keeps the earlier value.
+        `App.handler` describes the options. An `approval` that is passed to `@app.task` overrides the queue's. If you
+        call this method again and omit `approval`, the queue keeps its existing approver.
         """
         check_approval_options(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
@@ -523,7 +535,10 @@ class App:
 
 
 def checked_session_factory(factory: object) -> SessionFactory:
-    """Validate and return a session factory. Raises Misconfigured if it is not callable, or is a generator."""
+    """Validate and return a session factory, such as a `sessionmaker`.
+
+    Raises Misconfigured if it is not callable, or is a generator function, which would not return a session.
+    """
     if not callable(factory) or inspect.isgeneratorfunction(factory) or inspect.isasyncgenfunction(factory):
         raise Misconfigured(
             "session must return a new session when it is called. Pass your sessionmaker, async_sessionmaker or "

@@ -64,10 +64,10 @@ def sending_to(queue: Queue) -> Iterator[None]:
 
 
 class AppDatabase:
-    """Sends an App's messages to the right queue. Thread-safe.
+    """Provides the `Queue` object, and so the database, through which an App sends its messages. Thread-safe.
 
-    The queue is chosen again for each send: it may be a worker's, a test's or the App's own. The App's own queue is
-    opened on first use.
+    Inside a worker, this is normally the worker's `Queue`, and in a test it is the test queue. Otherwise the App opens
+    its own on first use. The choice is made again for each send.
     """
 
     _url_engine: sa.Engine | None = None
@@ -115,11 +115,15 @@ class AppDatabase:
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle this object as None, so that a task function pickled by value does not include connections."""
+        """Pickle this object as None, so that pickling a task function does not also pickle database connections."""
         return type(None), ()
 
     def queue(self) -> Queue:
-        """Return the queue for `App.get_queue`. Its sends can join the transaction of the running task function."""
+        """Return the queue for `App.get_queue`.
+
+        If a task function with `session=True` sends through this queue, the message is stored in the function's
+        transaction where possible.
+        """
         queue = self._current_queue()
         shared: Any = _copy_as(_shared_class(type(queue)), queue)
         shared.app_database = self
@@ -144,7 +148,10 @@ class AppDatabase:
         return self.send_through(queue, lambda methods: methods.send(message), must_join=served is self)
 
     async def send_async(self, message: Message, *, own_transaction: bool = False) -> Ack:
-        """Send a message without blocking the event loop. It joins the running task function's session if possible."""
+        """Send a message without blocking the event loop.
+
+        Inside a task function with `session=True`, the message is stored in the function's transaction where possible.
+        """
         queue = self._sending_queue()
         session = None if own_transaction else self._session_to_join(queue)
         send = partial(queue.send, message)
@@ -160,12 +167,18 @@ class AppDatabase:
         return send() if _needs_calling_thread(queue) else await call_in(self._threads, send)
 
     def send_through(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool = False) -> R:
-        """Run a send callback, using the running task function's session if possible."""
+        """Run a queue operation, such as a send, in the running task function's transaction if possible.
+
+        Otherwise the operation runs directly on the given queue, in its own transaction.
+        """
         session = self._session_to_join(queue)
         return call(queue) if session is None else session.send(queue, call, must_join=must_join)
 
     def borrowed_queue(self) -> Queue | None:
-        """Return a copy of the queue of the current worker or test, or None if the App should use its own queue."""
+        """Return the queue of the current worker or test, or None if the App should use its own queue.
+
+        The result is a copy, so that its settings can be changed without affecting the worker or the test.
+        """
         notice_fork()
         other = self._worker_queue() or (_test_queues[-1] if _test_queues else self.served)
         if other is None:
@@ -191,7 +204,11 @@ class AppDatabase:
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """Return the worker's queue inside a handler, unless this App uses other tables. Otherwise return None."""
+        """Return the queue of the worker that is running the current handler.
+
+        Return None outside a handler, or if this App uses a different database or different tables than the worker's
+        App.
+        """
         queue, served = worker_queue.get() or (None, self)
         if served is self:
             return queue
@@ -203,7 +220,10 @@ class AppDatabase:
         return None if has_own_database or has_own_tables else queue
 
     def _session_to_join(self, queue: Queue) -> TaskSession | None:
-        """Return the running task function's session if a message for the given queue can join it, or else None."""
+        """Return the running task function's SQLAlchemy session, so that a message can be sent in its transaction.
+
+        Return None if there is no such session, or if it cannot reach the tables of the given queue.
+        """
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
         if open_sessions and handlers.current.get() is None and _may_be_in_pool():
@@ -285,9 +305,10 @@ class AppDatabase:
 
 
 class _SharedQueue:
-    """A mixin for the queue that `App.get_queue` returns.
+    """A mixin that makes the queue from `App.get_queue` send in the same way as a task function's `send` does.
 
-    Each send chooses its queue and transaction when it is called, just as a task function's `send` does.
+    Each send goes to the queue of the current worker or test, if there is one. Inside a function with `session=True`,
+    it uses that function's transaction.
     """
 
     app_database: AppDatabase
@@ -302,7 +323,10 @@ class _SharedQueue:
         return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
 
     def _join_if_sent(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Call a queue method, using the task function's session if that session has uncommitted messages."""
+        """Call `cancel`, `retry` or `answer`, in the running task function's transaction if that has sent a task.
+
+        The call may refer to that task, which is not committed yet.
+        """
         session = task_session.get()
         # Another connection would not see the uncommitted task, and might block on the session's locks.
         if session is not None and session.has_sent and session.is_open() and not session.is_async:
@@ -377,7 +401,10 @@ def _may_be_in_pool() -> bool:
 
 
 def _needs_calling_thread(queue: Queue) -> bool:
-    """Return whether a send must run in the calling thread instead of a thread pool."""
-    # A test may have used `redirect` with a synchronous connection, which may reject other threads.
+    """Return whether a test has redirected the queue to a synchronous connection.
+
+    Such a connection may reject other threads, so a send must then run in the calling thread, not in a thread pool.
+    """
+    # Tests set `stand_in` through `redirect`.
     stand_in = None if queue.runtime.is_service else database_runtime(queue).transactions.stand_in
     return stand_in is not None and not stand_in.engine.dialect.is_async

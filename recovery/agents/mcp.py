@@ -80,7 +80,10 @@ class Session:
         self._lock = asyncio.Lock()
 
     async def begin(self) -> None:
-        """Start the session. If the MCP server was restarted, resume the claim that it had saved in a file."""
+        """Prepare to serve an agent. If the MCP server was restarted during a task, resume its claim on that task.
+
+        The claim is read from a local file, in which the previous server process saved it.
+        """
         # Process ids get reused, so the start time is part of the name.
         parent = os.getppid()
         program = f"{self._principal[:40]}@{platform.node()[:40]}:{parent}:{started_at(parent)}"
@@ -266,7 +269,7 @@ class Session:
             await self._store_claim(await self._queue.resume(claim))
 
     async def _store_claim(self, claim: Claim | None) -> None:
-        """Set the current claim, and save it to the session file."""
+        """Set the current claim, and save it in a local file so that a restarted MCP server can resume it."""
         self._claim = claim
         self._file.seek(0)
         self._file.truncate()
@@ -283,7 +286,10 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 
 def hold_session(program: str) -> tuple[str, TextIO]:
-    """Open and lock the file in which this MCP server saves its claim. Return the server's name and the file."""
+    """Open the file in which this MCP server saves its claim, and lock it so that no other server uses it.
+
+    Return the worker name under which this server claims tasks, and the open file.
+    """
     sessions = make_data_folder("sessions")
     number = 0
     # One program may run several servers, so take the first of its session files that is not locked.

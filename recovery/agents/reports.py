@@ -58,14 +58,14 @@ The cache fields are needed because Claude Code and Grok exclude cached tokens f
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The outcome of an agent's run, parsed from its events.
+    """The outcome of running a coding agent on one prompt, parsed from the JSON events that it printed.
 
-    - `answer`: the agent's final message, or None if the turn did not succeed.
-    - `status`, `error_code`: the HTTP status and the error code of the model request that failed.
-    - `began`: False only if the events show that the agent did nothing.
-    - `cost_usd`: the total cost of the session.
+    - `answer`: the agent's final message, or None if the run did not succeed.
+    - `status`, `error_code`: the HTTP status and the error code, if a request to the model failed.
+    - `began`: whether the agent may have done any work. It is False only if the events show that it did nothing.
+    - `cost_usd`: the total cost of the agent's session, including earlier runs.
     - `run_cost_usd`: the cost of this run alone, if the agent reports it.
-    - `has_ending`: whether an event reported the end of the turn.
+    - `has_ending`: whether the agent printed the event that marks the end of its response.
     - `unknown_ending`: the stop reason in that event, if this release does not recognize it.
     """
 

@@ -55,13 +55,18 @@ def default_url_with_hint() -> str:
 
 
 def app_in_environment() -> str | None:
-    """Return the value of RECOVERY_APP, or None if it is unset or if a worker started this program."""
-    # Such a program must not be able to find the worker's database through the App.
+    """Return the value of RECOVERY_APP, or None if it is unset.
+
+    The variable is ignored in a program that a worker started, which must not find the worker's database this way.
+    """
     return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
 
 def note_local_file() -> None:
-    """Print a note if the current folder has a `recovery.db` that the user may have meant instead of the default."""
+    """Print a note that `./recovery.db` exists but is not being used, in case the user expected it to be.
+
+    Without --url, commands use the database in the user's data folder.
+    """
     if _has_local_database() and FILE.resolve() != Path(default_url().removeprefix("sqlite:///")).resolve():
         print(
             f"Note: this command uses the database in your data folder, not ./{FILE}.\n"
@@ -278,7 +283,8 @@ def message_name(queue: Queue, task_id: str) -> str:
 def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
     """Return a parser for an option whose value is a duration, such as `10m`.
 
-    The result, the allowed range and bare numbers are all in the same unit, which is seconds by default.
+    The parser returns a number in `unit`: `10m` gives 600 with the default unit, seconds. A value without a suffix, and
+    the limits `low` and `high`, are in that unit too.
     """
 
     def parse(text: str) -> float:

@@ -111,7 +111,10 @@ class Turn:
         self._stage = "start"
 
     async def run(self, prompt: str) -> int:
-        """Send the prompt, wait for the agent to finish, and return an exit code. SIGTERM or SIGINT cancels it."""
+        """Send the prompt, wait for the agent to finish, and return an exit code.
+
+        On SIGTERM or SIGINT, the agent is asked to cancel its work on the prompt.
+        """
         client = self._client
         process = self._process
         for number in (signal.SIGTERM, signal.SIGINT):

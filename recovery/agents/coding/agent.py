@@ -229,7 +229,10 @@ class AgentHandler:
         return worktree, claim
 
     def _discard(self, claim: Claim, worktree: Worktree) -> None:
-        """Discard a damaged git worktree. If it may hold unsaved work, make the agent start the task again."""
+        """Remove a damaged git worktree, so that it can be created again.
+
+        If the worktree may hold unsaved work, the new one will lack that work, so the agent has to start the task over.
+        """
         # The earlier run's answer and session describe the work that is lost, so they must not be reused.
         if worktree.may_have_work() and (earlier := self._runs.earlier(claim)) is not None:
             self._runs.stop(claim, earlier)

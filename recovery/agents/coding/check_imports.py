@@ -38,9 +38,11 @@ class ImportWatch:
         self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
     def start(self, command: str) -> dict[str, str]:
-        """Set up import recording, and return the environment variables that enable it for the `--check` command.
+        """Return the environment variables that make the `--check` command record where it imports modules from.
 
-        Nothing is recorded if the project has no Python files, or if the project uses PYTHONPATH itself.
+        This also installs the script that does the recording. `warning` later uses the record to detect that the wrong
+        copy of the project was tested. Nothing is recorded if the project has no Python files, or if it uses PYTHONPATH
+        itself.
         """
         search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
         # Setting PYTHONPATH would override a project's default, such as `PYTHONPATH ?= src`.
@@ -62,7 +64,10 @@ class ImportWatch:
         return None
 
     def _is_in_other_copy(self, file: Path) -> bool:
-        """Return whether a file is a project file in the agent's worktree or in the user's own checkout."""
+        """Return whether an imported file comes from a copy of the project that `--check` is not meant to test.
+
+        Those copies are the agent's worktree and the user's own checkout.
+        """
         return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:

@@ -48,9 +48,9 @@ PRINTING: Final = threading.Lock()
 
 
 class Thread(BaseModel):
-    """The id of a Codex conversation thread.
+    """A Codex conversation thread, of which only the id is parsed.
 
-    This replaces the Codex library's own class, which would reject unknown field values from a newer server.
+    The Codex library's own class parses every field, and would reject unknown values from a newer server.
     """
 
     id: str

@@ -32,7 +32,7 @@ The cost may be derived from the session's total, which later runs change, so it
 class Spending:
     """Records what an agent costs during one attempt, and enforces the task's budget.
 
-    This includes the cost of an agent process that an earlier attempt left behind.
+    If the attempt finds an agent process that an earlier attempt started, it records that process's cost too.
     """
 
     def __init__(self, queue: Queue, claim: Claim, conversation: Conversation, profile: Profile, name: str) -> None:
@@ -93,7 +93,10 @@ class Spending:
         return Failed(f"{self._name} has stopped at its budget{spent}", report.error, retryable=False)
 
     def _request_cost(self) -> RequestCost | None:
-        """Store this attempt's costs, and return the total for the task's request. Return None without a budget."""
+        """Store this attempt's costs, and return the total spent so far. Return None if the task has no budget.
+
+        The total covers the whole request: the top-level task, its descendants and their retries.
+        """
         if self._claim.budget_usd is None:
             return None
         if costs := [RunCost(self._claim, run, usd) for run, usd in self._costs.items()]:

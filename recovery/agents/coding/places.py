@@ -176,7 +176,10 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """The marker file that shows that a worktree was kept after its task ended. It holds the last commit id."""
+        """The path of a marker file that exists if the worktree was kept after its task ended, due to unsaved work.
+
+        The file holds the commit id of HEAD at that time, so that later commits in the worktree can be detected.
+        """
         return self.folder.with_name(f"{self.folder.name}.kept")
 
     def is_damaged(self) -> bool:
@@ -282,9 +285,9 @@ class Worktree:
         return result | {"branch": branch}
 
     def _move_branch_to(self, commit: str) -> None:
-        """Point the task's branch at a commit that the agent made on a different branch.
+        """Move the task's branch to the agent's final commit, after the agent switched to another branch.
 
-        This is needed because a follow-up task starts from the task's branch.
+        A follow-up task starts from the task's branch, and would otherwise miss the agent's work.
         """
         with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
             tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
@@ -293,7 +296,7 @@ class Worktree:
             git(self.folder, "branch", "--force", self.branch, commit)
 
     def _remove_expired(self) -> None:
-        """Delete the worktrees and temporary checkouts that ended tasks left behind more than seven days ago."""
+        """Delete leftover worktrees and temporary checkouts, once they have been kept for more than seven days."""
         for checkout in (data_folder() / WORKTREES).glob(f"{CHECKOUT_PREFIX}*"):
             with suppress(FileNotFoundError):  # The check may have just finished and deleted the folder.
                 if time.time() - checkout.stat().st_mtime > KEPT_SECONDS:

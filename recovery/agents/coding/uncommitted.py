@@ -1,4 +1,8 @@
-"""Classify a worktree's uncommitted files as dependencies, disposable files or work (clauses 15.18 and 15.21)."""
+"""Classify the uncommitted files in an agent's worktree, to decide which to copy and which may be deleted.
+
+Dependencies, such as `node_modules`, are copied for the `--check` command. Caches and build output are disposable.
+Other files count as unsaved work, which must not be deleted. See contract clauses 15.18 and 15.21.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,10 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
 
 
 def ignored_paths(top: Path) -> list[Path]:
-    """Return the git-ignored paths, sorted with caches last. An ignored folder is listed without its contents."""
+    """Return the git-ignored paths. An ignored folder is listed without its contents.
+
+    Caches such as `__pycache__` come last, so that a truncated list shows the more important paths.
+    """
     return sorted(_ignored(top), key=lambda path: (_is_cache(path, top), path))
 
 

@@ -1,4 +1,4 @@
-"""Implement `recovery work --then`, which forwards the result of a program or an agent as a new task."""
+"""Implement `recovery work --then QUEUE`, which sends each result of a program or an agent to QUEUE as a new task."""
 
 from __future__ import annotations
 

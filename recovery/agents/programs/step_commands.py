@@ -1,17 +1,19 @@
-"""The commands with which a script takes steps: `recovery call`, `ask`, `wait-for`, `sleep` and `once`.
+"""The workflow step commands for scripts: `recovery call`, `ask`, `wait-for`, `sleep` and `once`.
 
-Each command passes its step to the worker, which executes it. A script runs these commands again on every replay, so
-they must start quickly. This file therefore also runs as a standalone script, and imports only the standard library.
+Each command passes its step to the worker, which executes it. When a suspended task continues, its script is run again
+from the top, and repeats all earlier step commands, so they must start quickly. This file therefore also runs as a
+standalone script, and imports only the standard library.
 
-The commands communicate with the worker through files in the run's `steps` folder. A worker that takes over the run can
-read the same files:
+The commands communicate with the worker through files in the run's `steps` folder. If the worker dies, its successor
+can read the same files:
 
 - `N.request`: the request for step N
 - `N.reply`: the output and exit code for the command of step N. A step that suspends the task gets no reply.
 - `N.run`: created by the worker if a `once` step has no stored value, so that its command must be run
 - `N.output`, `N.outcome`: the output and the exit code of the command that `once` ran
 - `error`: the reason why the task must fail
-- `waiting-PID`: exists while a command waits for the worker. The program is then stopped with SIGKILL, not SIGTERM.
+- `waiting-PID`: exists while a command waits for the worker. A script that has to be stopped during that time gets
+  SIGKILL, because it could trap SIGTERM and continue without the step's result.
 """
 
 from __future__ import annotations
@@ -103,7 +105,10 @@ def make_parser(verb: str) -> Parser:
 
 
 def read_request(verb: str, arguments: list[str]) -> dict[str, Any]:
-    """Parse a step command's arguments into a request for the worker. Raises ValueError or OSError."""
+    """Parse the arguments of a command such as `recovery call` into a dictionary to send to the worker.
+
+    Raises ValueError or OSError.
+    """
     parser = make_parser(verb)
     parse = parser.parse_args if verb == "once" or "--" in arguments else parser.parse_intermixed_args
     request = vars(parse(arguments)) | {"verb": verb}

@@ -1,7 +1,7 @@
-"""The worker's side of the step commands for scripts, such as `recovery call` and `recovery once`.
+"""Execute, in the worker, the workflow steps that a script requests with commands such as `recovery call`.
 
-A script requests each step through a file, as described in `step_commands`. If another worker takes over the script, it
-processes all of the requests again, and so reaches the same step.
+The script writes each request to a file, as described in `step_commands`. If the worker dies while the script keeps
+running, the next worker rereads all of the requests, to catch up with the script.
 """
 
 from __future__ import annotations
@@ -115,7 +115,10 @@ class ProgramSteps:
             self._quick_polls = QUICK_POLLS
 
     def _wait_for_file(self, *files: Path) -> Generator[None, None, bool]:
-        """Yield until any of the given files exists, or the program exits. Return whether the first one exists."""
+        """Wait until one of the given files exists or the program exits, and return whether `files[0]` exists.
+
+        This generator yields between polls instead of blocking, so that the worker can keep sending heartbeats.
+        """
         while not (any(map(Path.exists, files)) or self._has_ended):
             self._raise_error()
             yield
@@ -211,7 +214,10 @@ class ProgramSteps:
 
 
 def _look_up_step(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
-    """Look up a script's step among the task's stored steps, and return it. Yield while waiting for the database."""
+    """Look up a step that a script requested among the task's steps in the database, and return it.
+
+    This generator yields while the query is pending, so that the worker can keep sending heartbeats.
+    """
     replay = current_replay()
     with replay.guarded():
         # Any unnamed step may be a cleanup step, because a script has no `except` block from which to tell.

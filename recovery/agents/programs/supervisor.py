@@ -9,7 +9,7 @@ library. The run's folder contains these files:
 - `alive`: touched regularly by the worker; if no worker touches it for too long, the program is terminated
 - `stop`: created by the worker to request that the program be terminated
 - `mcp.json`: the settings for an agent's MCP tools, including the database password; deleted when the run ends
-- `bin`: a folder that is prepended to the PATH of a program that can take steps
+- `bin`: a folder that is prepended to the program's PATH, if it may use workflow commands such as `recovery call`
 - `steps`: a folder with the request and reply files that `step_commands` describes
 - `end.json`: written last, after all of the program's processes have exited and its output is synced to disk
 - `check-*`: a nested run folder for each check of an agent's work

@@ -23,7 +23,10 @@ INTERPRETER: Final = re.compile(r"#![ \t]*([^ \t\n\0]+)[ \t]*([^ \t\n\0]*)")
 
 @contextmanager
 def release_on_worker_fault(*, began: bool) -> Iterator[None]:
-    """Release the task, instead of failing it, if the `with` block raises an error that is not the task's fault."""
+    """Put the task back in the queue, instead of failing it, if the `with` block fails through no fault of the task.
+
+    Examples are an unreachable database, a misconfigured worker and an error from the operating system.
+    """
     # Callers pass `began=True` if the task's program may already have run.
     try:
         yield

@@ -169,10 +169,10 @@ def replay(
     database: Database,
     as_json: AsJson = False,
 ) -> None:
-    """Redeliver dead replies and notices (dead letters).
+    """Try again to deliver task replies and question notifications whose delivery was abandoned (dead letters).
 
-    TASK is a task id, its first 8 or more characters, or a message id. To select replies and the notices of open
-    questions in bulk instead, use --all or --to.
+    TASK is a task id, its first 8 or more characters, or a message id. To select dead letters in bulk instead, use
+    --all or --to. This includes the notifications of questions that are still open.
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Name one task, or select replies with --all or --to.")
@@ -201,7 +201,7 @@ def replay(
 
 
 def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
-    """Return the labels of the retryable tasks that match a filter, keyed by task id."""
+    """Return `{task_id: display name}` for the tasks that match a filter and can be retried."""
     names = labels_of(to_retry(queue, wanted))
     # A workflow's child tasks and questions are retried through the workflow, so print a hint if only they match.
     if not names and (call := next((task for task in found(queue, wanted) if task.caller), None)):
@@ -214,7 +214,10 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
-    """Warn about any work that a retry of these tasks may repeat or skip. Return whether a warning was printed."""
+    """Print warnings about the risks of retrying these tasks, and return whether there were any.
+
+    A retry may repeat or skip work. For example, a task that was cancelled while it ran may repeat its side effects.
+    """
     task_ids = list(names)
     has_warned = False
     with ProgressBar() as bar:
@@ -236,14 +239,14 @@ def is_cancelled(queue: Queue, task_id: str) -> bool:
 
 
 def single_task_label(task: Task, *, dry_run: bool) -> dict[str, str]:
-    """Return `{task_id: label}` for a single task. In a dry run, print the task's state and exit instead."""
+    """Return `{task_id: display name}` for a single task. In a dry run, print the task's state and exit instead."""
     if dry_run:
         confirm(f"1 task is {task.state}.", yes=False, dry_run=True)
     return {task.task_id: quoted_label(task)}
 
 
 def labels_of(tasks: Iterable[Task]) -> dict[str, str]:
-    """Return the label of each task, keyed by task id. The tasks and their payloads are not kept in memory."""
+    """Return `{task_id: display name}` for the given tasks, without keeping the tasks themselves in memory."""
     names = {}
     with ProgressBar() as bar:
         for task in tasks:

@@ -93,11 +93,11 @@ Drain = Annotated[
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class DeliverOptions(Options):
-    """Deliver replies, and notices of questions, to receivers.
+    """Deliver the outcomes of tasks (replies) to another database or to a webhook.
 
     A receiving database stores each reply once, even if it is redelivered after a lost acknowledgement. An https://
-    address receives it as a Standard Webhook. Each receiver has its own process, so a slow receiver does not delay the
-    others.
+    address receives it as a Standard Webhook. With --questions, the webhook is also notified when a task asks a person
+    a question. Each receiver has its own process, so a slow receiver does not delay the others.
 
     Delivering replies requires a database URL. With a service URL, only --questions works.
     """

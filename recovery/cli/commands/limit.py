@@ -25,7 +25,8 @@ class LimitOptions(Options):
     """Limit the rate or concurrency of QUEUE, across all workers.
 
     The options replace all of the queue's current limits. Without options, show the queue's limits. Without QUEUE, show
-    the limits of all queues. With a token, only an operator can change limits.
+    the limits of all queues. To change limits through the HTTP service, you need a token that was created with
+    --operate.
     """
 
     name: Annotated[str | None, typer.Argument(metavar="QUEUE", hidden=True)] = None

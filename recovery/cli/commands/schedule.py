@@ -168,7 +168,7 @@ def payload_of(text: str | None, payload: str | None) -> Any:
 
 @schedules.command("list", cls=DatabaseCommand)
 def list_schedules(*, database: Database, as_json: AsJson = False) -> None:
-    """List the schedules, with their next and skipped times."""
+    """List the schedules, with the times at which each runs next and any runs that it skipped."""
     with database.open() as queue:
         if as_json:
             sys.stdout.writelines(f"{json.dumps(asdict(schedule))}\n" for schedule in queue.schedules())

@@ -145,7 +145,8 @@ def send(
 ) -> None:
     """Send TEXT as a task, or send the messages in FILE. With no arguments, or when FILE is -, read standard input.
 
-    TEXT becomes the payload {"prompt": TEXT}. If you give both, FILE is appended to TEXT, as with --attach.
+    TEXT becomes the payload {"prompt": TEXT}. If you give both TEXT and FILE, the file's contents are appended to the
+    prompt, as with --attach.
 
     On its own, FILE contains messages as JSON Lines, indented objects or a JSON list. A message looks like
     {"message_id": "m-1", "payload": {"n": 1}}. It can also have queue (or to), priority, delay, run_at, expires_in,
@@ -257,7 +258,7 @@ class Source:
         return payload
 
     def prompt(self) -> str:
-        """Return the text followed by the attachments. Each attached file is preceded by its name."""
+        """Build a prompt from the TEXT argument, followed by the name and contents of each attached file."""
         parts = [] if self.text is None else [self.text]
         for name in self.attachments:
             content = read_text(name, JSON_BYTES_MAX)
@@ -338,7 +339,7 @@ class MessageSender:
         self._report([ack], [message_id])
 
     def send_file(self, name: str) -> None:
-        """Store the messages of a file in batches. Each batch holds the messages that have been read so far."""
+        """Store the messages of a file in batches as they are read, without waiting for the end of the file."""
         reader = MessageReader({"sender": self.queue.settings.principal, "queue": self.to, **self.options})
         with open_input(name) as stream, self._bar:
             begin = 0
@@ -363,7 +364,8 @@ class MessageSender:
     def _store(self, entries: Sequence[Entry]) -> None:
         """Store messages in one transaction.
 
-        If the batch is refused, bisect it to find the offending message, store the messages before that one, and exit.
+        If the queue refuses one of them, store only the messages before it, and exit the command with an error. The
+        refused message is found by bisecting the batch.
         """
         envelopes = [entry.envelope for entry in entries]
         auth = AuthContext(str(self.queue.settings.principal))

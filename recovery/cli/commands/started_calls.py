@@ -1,4 +1,7 @@
-"""Warns when `recovery cancel` cancels a workflow's child task that had started, and so may have taken effect."""
+"""Warn the user of `recovery cancel` about child tasks that had already started.
+
+Cancelling a workflow also cancels its child tasks, but does not undo anything that they have already done.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +39,9 @@ class StartedCallWarnings:
             print(wrapped(line), file=sys.stderr)
 
     def track_candidates(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Yield the given tasks unchanged, and remember which are suspended workflows or running child tasks.
+        """Yield the tasks of a bulk cancellation unchanged, and remember which ones may need a warning.
 
-        Cancelling any other task cannot cause a warning, so a bulk cancellation skips the queries for it.
+        Only suspended workflows and running child tasks can need one. Remembering them saves queries for the others.
         """
         for task in tasks:
             if task.state == SUSPENDED or (task.caller is not None and task.state == RUNNING):
@@ -47,7 +50,7 @@ class StartedCallWarnings:
 
     @contextmanager
     def around_cancel(self, task_id: str) -> Iterator[None]:
-        """Wrap the cancellation of one task, and record a warning for each child task that had already started."""
+        """Collect a warning for each child task that had already started when the `with` block cancelled `task_id`."""
         calls = list(open_calls(self._queue, task_id)) if task_id in self._callers or not self._is_bulk else []
         yield
         if calls:

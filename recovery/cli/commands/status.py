@@ -192,7 +192,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
 
 
 def running_label(task: Task, now: float) -> str:
-    """Return a running task's label, prefixed with its elapsed run time."""
+    """Return a running task's display name, preceded by its run time so far in parentheses."""
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 

@@ -68,8 +68,8 @@ class Place(NamedTuple):
 class ServedApp:
     """Imports the user's App in each worker process, and determines which database the worker uses.
 
-    A URL from --url or RECOVERY_URL takes precedence over the App's own. The first worker process passes the chosen
-    location to the others through shared memory.
+    A URL from --url or RECOVERY_URL takes precedence over the App's own. The first worker process passes the chosen URL
+    and settings to the other processes through shared memory.
     """
 
     def __init__(
@@ -136,7 +136,7 @@ class ServedApp:
         return self._wait_for_place().needs_app
 
     def _wait_for_place(self) -> Place:
-        """Return the database's location, waiting if necessary for the first worker process to publish it."""
+        """Return the database URL and settings, waiting if necessary until the first worker process has chosen them."""
         while self._place is None:
             if data := self._note.read():
                 place, variables = pickle.loads(data)
@@ -219,10 +219,11 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """Compare the worker's database URL with the SQLAlchemy engines that the App set up in `on_start`.
+        """Check whether the worker's connection lacks settings of a SQLAlchemy engine that was created in `on_start`.
 
-        The worker connected before those engines existed, so it could not reuse their settings. Raise an error if the
-        URL has weaker TLS settings, and warn if an engine gets its credentials from the application's code.
+        The worker normally copies the settings of the App's engines, but it connects before `on_start` runs. Raise an
+        error if such an engine has stricter TLS settings than the worker's URL. Warn if it gets its credentials from a
+        callback, because the worker does not call that callback.
         """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
@@ -350,9 +351,10 @@ def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Return a session factory's SQLAlchemy engine, and the `contextvars` context in which it is available.
+    """Return a session factory's SQLAlchemy engine, entering the App's `around` context managers if necessary.
 
-    Raises Misconfigured if the factory has no engine.
+    Flask-SQLAlchemy, for example, has an engine only inside an application context. Also return a copy of the context
+    variables that were set when the engine was found. Raises Misconfigured if the factory has no engine.
     """
     with ExitStack() as stack:
         # A factory may have an engine only inside the App's `around` context managers, so enter them one at a time.

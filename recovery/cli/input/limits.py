@@ -50,7 +50,7 @@ def without_none(**settings: Any) -> dict[str, Any]:
 
 
 def check_settings(settings: Mapping[str, Any], mistakes: Mistakes) -> None:
-    """Validate each queue setting, and record an error against the matching option if it is invalid."""
+    """Validate queue settings that came from options, and add an error to `mistakes` for each invalid one."""
     for name, value in {"schema": None, **settings}.items():  # An invalid RECOVERY_SCHEMA would fail every check.
         with mistakes.about(name):
             Settings(**{name: value})

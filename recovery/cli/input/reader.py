@@ -51,7 +51,11 @@ class Entry(NamedTuple):
 
 
 class MessageReader:
-    """An incremental parser that turns text into messages. After an error, `line` and `item` give its position."""
+    """Parses the JSON input of `recovery send` into messages, a chunk at a time.
+
+    After an error, `line` is the input line at which parsing failed. If the input is a JSON list, `item` is the
+    position of the invalid element.
+    """
 
     def __init__(self, defaults: dict[str, Any]) -> None:
         self.line = 1

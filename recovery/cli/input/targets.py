@@ -19,7 +19,10 @@ from recovery.storage.settings import WEBHOOK_SECRET, is_service, webhook_secret
 
 @dataclass
 class Target:
-    """A database or webhook to which replies are delivered. It serves one named recipient, or else all of them."""
+    """A database or webhook to which `recovery deliver` sends the outcomes of tasks (replies).
+
+    It gets the replies that are addressed to `name`. If `name` is empty, it gets the replies for every recipient.
+    """
 
     name: str
     url: str = field(repr=False)
@@ -70,7 +73,10 @@ def _target(text: str, recipient: str | None) -> Target:
 
 
 def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
-    """Read the secret files, and return the secrets by recipient name. The key "" holds the default secret."""
+    """Read the webhook signing secrets from the `--secret-file [NAME=]FILE` options, and return them by NAME.
+
+    A secret without a NAME is the default, and has the key "".
+    """
     secrets = {}
     for text in files:
         name, _, file = text.partition("=")

@@ -161,7 +161,7 @@ def add(payload: dict[str, Any], claim: Claim) -> int:
 
 
 def is_refused(queue: Queue, claim: Claim) -> bool:
-    """Try to finish a task with a stale claim, and return whether the queue refused the result."""
+    """Try to finish a task on behalf of a worker that has lost its claim, and return whether the queue refused."""
     try:
         queue.finish(claim, 6)
     except Fenced:

@@ -1,4 +1,7 @@
-"""`recovery demo --team`: runs one request through a team from a TOML file, with scripts in place of agents."""
+"""`recovery demo --team`, which shows several agents working together on one request.
+
+The agents are defined in a TOML file, and are simulated by scripts.
+"""
 
 from __future__ import annotations
 

@@ -48,11 +48,11 @@ def torture(
     out: Out = None,
     as_json: AsJson = False,
 ) -> None:
-    """Check that the guarantees hold under crashes.
+    """Check that the queue's guarantees hold under crashes, for example that no accepted task is lost.
 
     Real processes use a throwaway queue, by default a temporary SQLite file, while they are killed, frozen and
-    disconnected. The responses they received are then compared with the tables. The exit code is 1 if a guarantee was
-    violated.
+    disconnected. Afterwards, the responses that they got from the queue are compared with the database's contents. The
+    exit code is 1 if a guarantee was violated.
     """
     if (url is not None) + embedded + (image is not None) > 1:
         raise typer.BadParameter("Choose only one of --url, --embedded and --container.")

@@ -66,8 +66,9 @@ def purge(
 ) -> None:
     """Delete old tasks, with their messages and replies.
 
-    `recovery work` does this every minute, according to its --retention. Purging takes breaks, so that others can use
-    the database. It rests half of the time while it has a backlog, and most of the time once it has caught up.
+    `recovery work` does this every minute, according to its --retention. Purging sleeps between batches, so that others
+    can use the database. It normally sleeps most of the time, but only half of the time while it is more than two
+    minutes behind.
     """
     with database.open(retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
         deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))

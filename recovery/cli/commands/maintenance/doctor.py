@@ -48,9 +48,9 @@ def doctor(
 ) -> None:
     """Diagnose problems with the database, and suggest how to fix them.
 
-    Before a deploy, use --app or --handler to list the open requests that would fail or behave differently with the new
-    code. The check takes no new steps and stores nothing, but it does run the code between stored steps, like any
-    replay.
+    Before a deploy, use --app or --handler to list the unfinished workflows that would fail or behave differently with
+    the new code. This runs the new code against the stored results of each workflow's completed steps. It takes no new
+    steps and stores nothing, but any code between the steps really runs.
 
     The exit code is 0 if nothing is wrong, 1 if there are warnings, and 2 if there are errors.
     """

@@ -85,8 +85,9 @@ webhooks = typer.Typer(help="Create, list and remove the webhooks of the service
 class WebhookOptions(Options):
     """Create the webhook NAME, and print its path and secret.
 
-    `recovery serve` stores each signed delivery to that path as a task. NAME is the task's sender, and receives the
-    reply. With --emit, each delivery instead becomes an event from NAME, which tasks in the queue can wait for.
+    When a service such as GitHub posts a signed request to that path, `recovery serve` stores it as a task. NAME is
+    recorded as the task's sender, so the reply with the task's outcome is addressed to NAME. With --emit, each request
+    instead becomes an event from NAME, which tasks in the queue can wait for.
     """
 
     name: Name
@@ -157,7 +158,7 @@ class WebhookOptions(Options):
 
 @webhooks.command("list", cls=DatabaseCommand)
 def list_webhooks(*, database: Database, as_json: AsJson = False) -> None:
-    """List the webhooks, and the deliveries that they refused."""
+    """List the webhooks, and the incoming requests that each of them refused."""
     with database.open() as queue:
         listed = queue.webhooks()
     if as_json:
