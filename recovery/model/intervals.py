@@ -46,7 +46,7 @@ class Interval:
         return float((moment // self.seconds + 1) * self.seconds)
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Summarize the firing times that have passed, starting at a given firing time."""
+        """Return the last two firing times from `first` up to `now`, and how many firing times precede the last one."""
         latest = self.next_after(now) - self.seconds
         return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
 

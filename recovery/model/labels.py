@@ -76,7 +76,7 @@ def quoted_label(task: Task) -> str:
 def call_of(task: Task) -> str | None:
     """Format a task as a shortened function call, such as `export(user_id=7)`, or return None if it has no function.
 
-    Secrets are masked. The result contains arguments, so it is shown only in task lists and task details.
+    Secrets are masked, but other arguments can still be private. Use the result only in task lists and task details.
     """
     if task.function is None:
         return None
@@ -123,7 +123,10 @@ def logged_name(task: Named) -> str:
 
 
 def _subject(task: Task | Claim) -> str | None:
-    """Return the name of the task's function, or of the webhook event that created it (clause 14.3), or None."""
+    """Return the task's function name, such as `export()`, or None if it has none and no webhook created it.
+
+    For a task that a webhook created, return the event's name, such as `issues.opened` (clause 14.3).
+    """
     if task.function is not None:
         return f"{task.function}()"
     payload = task.payload if isinstance(task.payload, dict) else {}
@@ -138,9 +141,10 @@ def _has_generated_id(task: Named) -> bool:
 
 
 def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> dict[str, str]:
-    """Map the id of each child task to the label of its root task.
+    """Map the id of each child task to the display name of the top-level task that it descends from.
 
-    A child is omitted if the viewer is not allowed to see the root task's payload.
+    `find` looks up a top-level task that is not in `tasks`. A child is omitted if that task is not found, or if its
+    payload is hidden from the current user.
     """
     roots = {task.task_id: task.root for task in tasks if task.parent and task.root}
     listed = {task.task_id: task for task in tasks}

@@ -36,7 +36,7 @@ DEBOUNCE_DELAYS_MAX: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """The definition of one message option: its default, validation rule, description and flags."""
+    """The definition of one message option, such as `priority`: its default, and how it is validated and shown."""
 
     default: Any
     rule: Rule

@@ -28,15 +28,16 @@ NAME_BYTES_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """A series of `count` consecutive scheduled times that created no task.
+    """A series of `count` consecutive times at which a schedule should have created a task, but did not.
 
-    `reason` is `missed`, or `overlap` if the previous task was still open. If that task is waiting for a person's
-    answer, `Schedule.question` is set.
+    `reason` is `missed` if the times passed before the schedule could fire, or `overlap` if its previous task was still
+    open.
     """
 
     first_at: float
     last_at: float
     count: int
+    # If an `overlap` is due to a task that waits for a person's answer, `Schedule.question` has the question's id.
     reason: str
 
 
@@ -49,7 +50,8 @@ class Schedule:
     - `options`: the message's options that differ from their defaults, except for `title`.
     - `paused`: who paused the schedule, and why. A paused schedule has no `next_at`.
     - `last_at`: the latest scheduled time that created a task.
-    - `skipped`: how many scheduled times created no task. `skips` has the last ten series of them.
+    - `skipped`: how many scheduled times created no task.
+    - `skips`: the last ten periods in which scheduled times were skipped, each with its reason.
     - `error`: why the schedule cannot fire.
     - `question`: the id of an open question that the last task is waiting for, which holds up the next task.
     """

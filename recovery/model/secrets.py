@@ -42,9 +42,9 @@ def _is_secret(name: object, value: object) -> bool:
 
 
 def has_argument(payload: Any, wanted: str) -> bool:
-    """Return whether a payload contains the searched value at any depth, ignoring secret fields.
+    """Return whether any value in a payload, at any depth, equals the search text `wanted`. Secrets never match.
 
-    A search for `NAME=VALUE` also matches a field with that name and value.
+    A search text such as `user_id=7` also matches a field with that name and value.
     """
     named = NAMED_VALUE.fullmatch(wanted)
     pending: list[tuple[str | None, Any]] = [(None, payload)]

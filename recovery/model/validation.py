@@ -60,9 +60,9 @@ def plain_name(value: Any) -> Any:
 
 
 def is_text_key(value: object) -> TypeGuard[str]:
-    """Return whether `value` is a text key: a string of 1 to 128 bytes without control characters.
+    """Return whether `value` is valid as a name or id: a string of 1 to 128 bytes without control characters.
 
-    Only text keys are stored as names, so a lookup can treat any other value as not found.
+    An invalid name cannot be in the database, so a lookup can report it as not found.
     """
     if type(value) is not str:
         return isinstance(value, StrEnum) and is_text_key(plain_name(value))

@@ -104,7 +104,7 @@ class Obstacle(NamedTuple):
 def overview(connection: sa.Connection, settings: Settings, sender: str | None = None) -> Overview:
     """Return the queues, the live workers and the problems that need attention.
 
-    If `sender` is given, return only the failures of that sender's tasks.
+    If `sender` is given, the overview contains only the failures of that sender's tasks, and no queues or workers.
     """
     finder = _ConcernFinder(Unit(connection, settings))
     if sender is not None:
@@ -240,7 +240,10 @@ class _ConcernFinder(Repository):
             yield Concern(kinds.QUESTIONS, count, sentence, suggested("questions", to=person), person)
 
     def held_functions(self, queues: Sequence[QueueStatus]) -> dict[Subject, Concern]:
-        """Report each task function whose tasks are delayed because workers have paused that function."""
+        """Report each task function whose tasks are postponed because workers have paused it.
+
+        A worker pauses a function when, for example, several of its tasks fail in a row.
+        """
         if not any(status.waiting or status.later for status in queues):
             return {}
         is_held = is_put_off(self.tables, Declined.PAUSED)
@@ -278,7 +281,7 @@ class _ConcernFinder(Repository):
         return int(self.execute(sa.select(sa.func.sum(size)).where(is_holder, tasks.c.key.is_not(None))).scalar() or 0)
 
     def _next_trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
-        """Return the time at which a worker will next try a paused task function."""
+        """Return when a worker will next run a task of a paused function, to test whether the function works again."""
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_failure = (
@@ -375,7 +378,7 @@ class _ConcernFinder(Repository):
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Report one problem for all the older failures that nobody has retried or resolved."""
+        """Report, as one problem, the failures older than `BAD_END_HOURS` that nobody has retried or resolved."""
         tasks = self.tables.tasks
         counts = {state: self._count(has_state(tasks, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):

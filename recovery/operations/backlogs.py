@@ -78,7 +78,9 @@ class Backlogs(Repository):
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
         """Return a queue's overall backlog, followed by the backlogs of up to two of its keys.
 
-        One key has the most waiting tasks in total. The other has the most waiting tasks that arrived recently.
+        Tasks with the same key run one at a time, so one key can fall behind while the queue keeps up. The two
+        candidates are the key with the most waiting tasks, and the key with the most waiting tasks that arrived
+        recently.
         """
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
@@ -109,7 +111,8 @@ class Backlogs(Repository):
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Check whether a backlog keeps growing or has tasks that will expire. Return None if it is healthy.
 
-        Otherwise return a tuple: the kind of problem, the task count, a description, and the speed-up factor needed.
+        Otherwise return a tuple: the kind of problem, the task count, a description, and how many times faster tasks
+        would have to start to solve the problem.
         """
         waited = self.now - backlog.oldest_at
         stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
@@ -140,13 +143,13 @@ class Backlogs(Repository):
         return kinds.FALLING_BEHIND, backlog.size, sentence, factor
 
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a SQL condition for the queue's tasks that are ready to run, but are waiting for their key."""
+        """Return a SQL condition for the queue's tasks that wait only for an earlier task with the same key."""
         tasks = self.tables.tasks
         is_due = tasks.c.available_at <= self.now
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a SQL condition that is true if a running or claimable task holds this task's key."""
+        """Return a SQL condition on a task row: the first task in line for the same key is running or claimable."""
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
@@ -214,9 +217,10 @@ class Backlogs(Repository):
         left_at: sa.ColumnElement[Any],
         condition: sa.ColumnElement[bool],
     ) -> list[int]:
-        """Add the matching tasks of a sample to a backlog's history.
+        """Add the sampled tasks that meet `condition` to a backlog's history.
 
-        Return how long ago those tasks left the backlog, in units of `STEP_SECONDS`.
+        Return a list of the times at which they left the backlog, each as a number of `STEP_SECONDS` intervals before
+        now. Tasks that are still waiting add nothing to the list.
         """
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")

@@ -53,9 +53,10 @@ class History:
         """The number of most recent time steps whose data is complete enough to analyze."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
-        """Record when some tasks entered the backlog and, unless they are still waiting, when they left it.
+        """Record when `count` tasks entered the backlog, and when they left it.
 
-        Both times are given as ages, in units of `STEP_SECONDS`.
+        Both ages count `STEP_SECONDS` intervals back from now, so 0 is the latest interval. `start_age` is None if the
+        tasks are still waiting.
         """
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
@@ -74,7 +75,7 @@ class History:
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def serving_rate(self, seconds: float, extra_starts: int) -> float:
-        """Return the recent number of tasks started per second, ignoring any idle time at the start of the period."""
+        """Return the number of tasks started per second over the last `seconds`, measured from the first such start."""
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         # Measure from the first start, because there may have been no workers before it.
         first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)

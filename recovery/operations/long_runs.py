@@ -92,7 +92,11 @@ class LongRuns(Repository):
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
     def _long_runs(self, queue: str, function: str | None) -> Runs:
-        """Search for long, successful runs of a rarely used function, such as a nightly job, and return their times."""
+        """Return the run times of a function's recent successful tasks that took a long time.
+
+        They show that long runs are normal for a rarely used function, such as a nightly job, so it is not reported as
+        hung.
+        """
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at
         # The regular sample misses rare functions. Only runs that raise the hang threshold above an hour matter.

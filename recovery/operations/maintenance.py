@@ -128,7 +128,10 @@ def _timed_write(
 
 
 def restored(connection: sa.Connection, settings: Settings) -> None:
-    """Invalidate all claims in a database that has just been restored from a backup."""
+    """Invalidate all claims in a database that has just been restored from a backup.
+
+    This stops a worker that claimed a task before the restore from storing its result afterwards.
+    """
     RetentionRepository(Unit(connection, settings)).end_claims()
 
 
@@ -189,7 +192,10 @@ def restore(
 
 
 def _prepare(url: sa.URL, table_prefix: str, report: Callable[[str], object]) -> None:
-    """Prepare a copy of a backup for use: migrate it to the current schema, and invalidate all of its claims."""
+    """Turn a copy of a backup into a usable database.
+
+    This migrates it to the current schema, and invalidates its claims so that tasks that were running can run again.
+    """
     engine = backends.open_engine(url)
     try:
         has_tables = _has_tables(engine, table_prefix)

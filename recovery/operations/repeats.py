@@ -25,9 +25,10 @@ class Repeats(Generic[T]):
 
 
 def folded(items: Sequence[T], likeness: Callable[[T], Hashable]) -> Iterator[T | Repeats[T]]:
-    """Yield the items of a list, collapsing the middle iterations of each loop into a `Repeats` placeholder.
+    """Yield the items of a list, shortening each long run of a repeated pattern to its first and last occurrence.
 
-    Items are compared with the given key function.
+    For example, `A B A B ... A B` becomes `A B`, a `Repeats` placeholder, and `A B`. Two items count as equal if
+    `likeness` returns the same value for both.
     """
     keys = list(map(likeness, items))
     start = 0

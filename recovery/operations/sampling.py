@@ -89,7 +89,10 @@ def _probes(bottom: int, top: int, stride: int) -> list[int]:
 
 
 def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Build a sample that contains the nearest task at or below each of the given row numbers."""
+    """Build a sample of the tasks with the row numbers in `probes`.
+
+    If a number has no task, for example because it was deleted, the task with the next lower number is used.
+    """
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
@@ -122,9 +125,10 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Return a subquery for the time at which a task was first claimed.
+    """Return a subquery for the time at which a task was first claimed, according to the journal.
 
-    It is NULL unless the task was released, suspended or scheduled for another attempt after that claim.
+    The journal records a claim only if the task was then released, suspended or scheduled for another attempt. For
+    other tasks, the result is NULL.
     """
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)

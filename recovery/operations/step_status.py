@@ -33,13 +33,14 @@ ANEW: Final = "anew"
 class StepStatus:
     """The status of one workflow step, or of one child task within a step.
 
-    - `step`: the step's number. It is negative for a step that was kept from before a retry and not yet reached.
+    - `step`: the step's number. It is negative for a step that ran before the task was retried, and that the retry has
+      set aside but not reused yet.
     - `target`: the queue, person, function or event that the step refers to.
     - `at`: when the child task or question ended, or when the sleep ends.
     - `question`, `answer`, `comment`: the first 200 characters of the question, its answer and the answer's comment.
     - `by`: the person who answered.
-    - `in_retry`: set for the steps after the one that failed the task. It is `kept` if a retry would keep the step, and
-      `anew` if a retry would repeat it.
+    - `in_retry`: what retrying the task would do with this step: `kept` (reuse it) or `anew` (run it again). It is set
+      only for the steps after the one that made the task fail.
     - `remarks`: descriptions of how a replay differed from the stored step.
     - `taken_at`: when the step was stored.
     - `value`: the beginning of the JSON that `once` stored, or of a child task's result or failure reason.

@@ -94,9 +94,9 @@ class WorkloadRepository(Repository):
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
-        """Map each queue to the latest end time among its tasks that were deleted because of the `keep` option.
+        """Map each queue to the time up to which its history is incomplete, because the `keep` option deleted tasks.
 
-        Times older than the retention period are omitted.
+        This is when the latest of the deleted tasks ended. Times older than the retention period are omitted.
         """
         latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
@@ -189,15 +189,20 @@ class WorkloadRepository(Repository):
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def exact_count(self, share: float) -> int:
-        """Return how many rows to read in full before switching to a sample.
+        """Return how many of the newest rows to read one by one. Older rows are only sampled.
 
-        The fewer of the rows are relevant, the more are read, up to a limit.
+        `share` is the fraction of rows that the caller is interested in. A smaller share gives a higher count, up to a
+        limit.
         """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
-        """Samples that represent the whole tasks table. The rows near the newest and the running tasks are all read."""
+        """Samples that together represent the whole tasks table.
+
+        They include every row where recent activity is likely: among the newest tasks, and just before the running
+        ones.
+        """
         tasks = self.tables.tasks
         tops = [self.last_number]
         # In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
@@ -212,9 +217,10 @@ class WorkloadRepository(Repository):
         return self.samples_from(tops, EXACT_TASKS)
 
     def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
-        """Return samples of the tasks table that are densest just below each of the given row numbers.
+        """Return samples of the tasks table, reading backwards from each row number in `tops`.
 
-        The row numbers must be in descending order. Tasks above the first one are not covered.
+        From each number, `exact_count` rows are read in full, and then ever fewer until the next number. `tops` must be
+        in descending order. Rows above its first number are not covered.
         """
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])

@@ -83,7 +83,7 @@ class DeliveryAttempt:
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     def settle(self, settle: Callable[..., str]) -> Dispatched:
-        """Store the outcome of the delivery with the given `Queue.settle` method, and return the reply's new state."""
+        """Store whether the delivery succeeded, and return the reply's new state. Pass `queue.settle` as `settle`."""
         state = settle(self._claimed, **self.outcome.settled())
         return Dispatched(self._claimed.reply_id, state, self.outcome.duplicate)
 

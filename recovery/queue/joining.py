@@ -36,7 +36,10 @@ def joined(bind: Any, settings: Settings, check: CallerCheck | None = None) -> M
 
 
 class CallerCheck:
-    """Validates the connections that are passed to `queue.on`. Results are cached per engine and search path."""
+    """Checks that a connection passed to `queue.on` uses the queue's database, and that its tables are up to date.
+
+    Results are cached per engine and PostgreSQL search path.
+    """
 
     def __init__(self, transactions: Transactions) -> None:
         self._own = transactions

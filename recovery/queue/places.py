@@ -35,7 +35,10 @@ def _database_address(url: sa.URL) -> tuple[object, ...]:
 
 
 def default_schemas(first: Transactions, second: Transactions) -> set[str | None]:
-    """Return the default schemas of two queues if they share a database, and otherwise an empty set."""
+    """Check whether two queues share a database, and if so, return the names of their default schemas.
+
+    The set is empty for different databases, has one item if both use the same schema, and otherwise has two.
+    """
     # Connect to both queues, because different URLs can refer to the same database.
     backend = backend_of(first.engine)
     if backend is not backend_of(second.engine):

@@ -142,8 +142,8 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     ) -> Dispatched | None:
         """Deliver one reply: claim it, call `receiver.accept(reply_id, payload)`, and store the outcome.
 
-        `recipients` restricts delivery to replies for these names. It defaults to the queue's principal, or to all
-        recipients if there is no principal. Returns None if no reply is waiting.
+        `recipients` restricts delivery to replies for these names. It defaults to the name in the queue's `principal`
+        setting, or to all recipients if that is not set. Returns None if no reply is waiting.
 
         An error from the receiver is stored, not raised. Raises Fenced if the lease expires before the receiver
         returns. The reply is then delivered again.
@@ -160,7 +160,7 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         """Delete tasks that ended over `retention_seconds` ago (30 days by default), and return how many.
 
         Everything that belongs to a task is deleted with it. A retried task is kept as long as any of its retries is
-        kept. Receipts are kept for twice the retention period.
+        kept. The receipts by which a `Receiver` detects duplicate replies are kept for twice the retention period.
 
         The purge runs in batches, so other connections can write in between. The `report` callback receives the number
         of tasks deleted so far.

@@ -15,7 +15,10 @@ from recovery.storage.settings import SettingsArguments
 
 
 class Receiver(Database, FormerRun):
-    """Stores receipts, so that each reply takes effect once. Its database need not be the queue's."""
+    """Accepts the replies of tasks, and ensures that each takes effect once, even if it is delivered several times.
+
+    It stores a receipt for each reply, in a database that need not be the queue's.
+    """
 
     _apply: Apply | None = None
 
@@ -44,7 +47,11 @@ class Receiver(Database, FormerRun):
         return self._receipts.accept(reply_id, payload, apply or self._apply)
 
     def seen(self, reply_id: str) -> bool:
-        """Return whether this receiver has already accepted a reply. Check this before you replay a dead reply."""
+        """Return whether this receiver has already accepted a reply.
+
+        A reply that the queue has given up delivering (state `dead`) may still have arrived, so check this before you
+        send it again with `replay`.
+        """
         return self._receipts.seen(reply_id)
 
     def effect_count(self) -> int:

@@ -50,8 +50,8 @@ class Watches:
     ) -> Watching:
         """Return a context manager that calls `wake` when one of these queues has a claimable task.
 
-        Pass `competes=True` if you stop watching after you get one task. A new task then wakes only a few of the
-        callers that passed this option.
+        `competes=True` is for callers that wait for a single task, such as long-polling HTTP requests. Only one of them
+        can get a new task, so only a few of them are woken.
         """
         watch = partial(self._watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes, delay=delay)
         return self._watching([watch(topics.of_queue(name), key=name) for name in queues])

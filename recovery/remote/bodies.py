@@ -30,7 +30,7 @@ def message_body(message: NewMessage) -> dict[str, Any]:
 
 
 def following_body(message: NewMessage) -> dict[str, Any]:
-    """Serialize a message that a task sends, such as a follow-up task or a child task."""
+    """Serialize a message that a task sends, either with `then=` when it finishes or as a workflow's child task."""
     # Omit defaults, so that an older service accepts any message that uses no newer option.
     body = message.changed_options()
     if message.carried is not None:
@@ -94,7 +94,7 @@ def _step_body(step: NewStep) -> dict[str, Any]:
 
 
 def _expiry_body(call: NewMessage) -> dict[str, Any]:
-    """Return the `expires_in` field for a child task's message, or an empty dict if it has an absolute deadline."""
+    """Return `{"expires_in": ...}` for the request that creates a child task, or `{}` if it has a deadline instead."""
     # The field is sent even if it has the default value of 7 days. Without it, the child task would inherit its
     # workflow's deadline.
     return {"expires_in": call.expires_in} if call.deadline is None else {}

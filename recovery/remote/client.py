@@ -236,7 +236,8 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
 def with_token(url: sa.URL) -> sa.URL:
     """Add the service token from the environment to a URL, so that another process can connect with the URL alone.
 
-    If the token is in a file, the file's path is added instead. A URL that already has either is returned unchanged.
+    If the token is in a file, the file's path is added instead. A URL that already contains a token or such a path is
+    returned unchanged.
     """
     if url.password or FILE_OPTION in url.query:
         return url

@@ -142,7 +142,7 @@ class NewMessage(Options):
 
 
 def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> NewMessage:
-    """Check that the principal may send an envelope, then validate and encode it.
+    """Check that the user or client in `auth` may send an envelope, then validate and encode the envelope.
 
     Raises Unauthorized or InvalidEnvelope.
     """
@@ -153,7 +153,7 @@ def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> 
 
 
 def own_message(to: str, payload: Payload | None, settings: Limits, **fields: Any) -> NewMessage:
-    """Validate and encode a message whose sender is the queue's own principal."""
+    """Validate and encode a message whose sender is `settings.principal`, the name that this program runs under."""
     return message_from(settings.principal, to, payload, settings, **fields)
 
 
@@ -243,7 +243,10 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
 
 
 def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
-    """Return a copy of the message that is a child of the given task. The original is not modified."""
+    """Return a copy of a message that records `parent` as the task that sent it.
+
+    Unless the message sets its own, the copy inherits the parent's trace context and context variables.
+    """
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
     child.carried = message.carried or parent.carried

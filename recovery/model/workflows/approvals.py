@@ -56,7 +56,10 @@ def check_approval_options(person: object, valid_seconds: object) -> None:
 
 
 def question_place(task_id: str, fence: int) -> str:
-    """Return the suffix for the message id of an approval request."""
+    """Return the unique part of the message id for the question that asks a person to approve a task.
+
+    It includes the claim's fencing token, so each claim that asks for approval creates a new question.
+    """
     # The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
     return f"{task_id}:approval-{fence}:0"
 

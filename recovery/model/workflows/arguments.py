@@ -34,7 +34,8 @@ def function_name(function: object) -> str:
 def hash_arguments(call: partial[Any]) -> str:
     """Return a hash of a function call's arguments. Compute it before the call, which may mutate them.
 
-    If the arguments include SQLAlchemy rows, the result also contains a second hash that uses their primary keys.
+    If the arguments include SQLAlchemy rows, the result also contains a second hash that uses their primary keys. That
+    hash stays the same when a row's other columns change between two runs.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -53,16 +54,23 @@ def hash_arguments(call: partial[Any]) -> str:
 
 
 def hashes_in(arguments: str) -> list[str]:
-    """Split a result of `hash_arguments` into a list of one or two hashes."""
+    """Split a result of `hash_arguments` into a list of its hashes.
+
+    The first is the hash of the argument values. If the arguments include SQLAlchemy rows, a second hash follows, which
+    identifies the rows by primary key.
+    """
     start, *others = arguments.split(HASH_DELIMITER)
     return [start + others[1], others[0]] if len(others) == 2 else [arguments]
 
 
 def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
-    """Choose which argument hashes to compare for a stored step and the current step, and return them as a pair."""
+    """Return the argument hashes of a stored step and the current step, choosing the same kind of hash for both.
+
+    If both steps have a hash that identifies SQLAlchemy rows by primary key, those are returned. Otherwise the hashes
+    of the argument values are.
+    """
     if stored is None:
         return None, hashes_in(current)[0]
-    # Use the hashes by primary key if both steps have one, and otherwise the hashes by value.
     return list(zip(hashes_in(stored), hashes_in(current), strict=False))[-1]
 
 
@@ -75,15 +83,20 @@ def hashes_differ(stored: str | None, current: str | None) -> bool:
 
 
 def is_complete(arguments: str | None) -> bool:
-    """Return whether an argument hash exists and covers all of the function's inputs."""
+    """Return whether an argument hash exists and covers all of the function's inputs.
+
+    It does not if, for example, an argument cannot be converted to JSON, or the function has no arguments and reads its
+    inputs from a closure.
+    """
     return arguments is not None and not arguments.endswith(INCOMPLETE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CallTarget:
-    """The function that a `once` step calls, and the objects that the function may act on.
+    """Identifies a function call in `task.once` by the function's code and the Python objects that it uses.
 
-    It helps to distinguish two steps whose argument hashes are equal. It is valid only during one run of the handler.
+    This tells apart calls whose argument hashes are equal, such as `alice.notify()` and `bob.notify()`. It relies on
+    `id()`, so it is valid only during one run of the handler.
     """
 
     code: object
@@ -91,7 +104,10 @@ class CallTarget:
 
     @classmethod
     def of(cls, call: partial[Any]) -> CallTarget:
-        """Identify the function of a call, and the objects that the call may act on."""
+        """Build the `CallTarget` of a call.
+
+        For a call without arguments, the objects that it uses are the function's closure and defaults, or its `self`.
+        """
         function = inspect.unwrap(call.func) if inspect.isfunction(call.func) else call.func
         code = getattr(function, "__code__", None)
         # A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even
@@ -101,7 +117,7 @@ class CallTarget:
         )
 
     def may_differ_from(self, other: CallTarget) -> bool:
-        """Return whether two calls of the same function may act on different objects."""
+        """Return whether two calls of one function may use different objects, as `a.save()` and `b.save()` do."""
         return list(map(id, self.objects)) != list(map(id, other.objects))
 
 
@@ -131,7 +147,7 @@ def type_name(value: object) -> str:
 
 
 class _RowsByIdentity(Conversion):
-    """A conversion that replaces each persisted SQLAlchemy row with its table name and primary key."""
+    """Converts a value to JSON for hashing, replacing each persisted SQLAlchemy row with its table and primary key."""
 
     has_rows = False
 

@@ -36,7 +36,10 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 
 def wait_content(payload: dict[str, Any]) -> str:
-    """Return the string that identifies a `wait_for` step during a replay: its payload hash and event names."""
+    """Return the string by which a replay recognizes a `wait_for` step, such as `HASH:paid or cancelled`.
+
+    `payload` comes from `wait_payload`, and names the awaited events and their sender. `HASH` is its hash.
+    """
     target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 

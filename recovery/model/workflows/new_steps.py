@@ -25,7 +25,10 @@ from recovery.model.workflows.steps import CALL_PREFIX, NewStep, StepKind
 
 
 class StepRefused(InvalidEnvelope):
-    """A step exceeds a limit or is out of order. No part of the step was stored."""
+    """Raised when a workflow step cannot be stored, for example because it exceeds a limit or skips a step number.
+
+    No part of the step was stored.
+    """
 
     default_text = "A step breaks a limit or is out of order. Nothing of it was written."
 
@@ -73,7 +76,10 @@ def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> N
 
 
 def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
-    """Encode the message for a question or a `wait_for` step, with ids derived from the step's position."""
+    """Encode the message for a question or a `wait_for` step, and mark it as a task that no worker runs.
+
+    Its message id and task id are derived from `place`, a string such as `TASK:STEP:ITEM`.
+    """
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
 
@@ -135,5 +141,8 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
 
 
 def with_step_ids(call: NewMessage, place: str) -> NewMessage:
-    """Return a copy of a child task's message, with ids derived from a position such as `TASK:STEP:ITEM`."""
+    """Return a copy of a child task's message, with its message id and task id derived from `place`.
+
+    `place` is a string such as `TASK:STEP:ITEM`, so the same step always produces the same ids.
+    """
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

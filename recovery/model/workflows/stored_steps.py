@@ -59,7 +59,10 @@ class WantedStep:
 
     @cached_property
     def contents(self) -> list[str]:
-        """The strings, such as payload hashes, by which this step is compared with a stored step."""
+        """The strings that must equal those of a stored step for the two to match.
+
+        For example, a step that starts child tasks has one `PAYLOAD_HASH:QUEUE` string for each of them.
+        """
         # This is computed lazily, because encoding takes time and memory.
         return self.read_contents()
 
@@ -68,21 +71,26 @@ class WantedStep:
         return items[0].kind == self.kind and [item.target for item in items] == list(self.targets)
 
     def has_content_of(self, items: Items) -> bool:
-        """Return whether a stored step has the same kind, targets and payloads as this step.
+        """Return whether a stored step does the same work as this one, such as sending the same payload to a queue.
 
-        The arguments of a `once` step are not compared.
+        The kind of step, the queues, person or function, and the payloads must all be equal. The arguments of a `once`
+        step are not compared.
         """
         return self.has_targets_of(items) and [item.content for item in items] == self.contents
 
     def has_other_arguments(self, items: Items) -> bool:
-        """Return whether this is a `once` step whose arguments provably differ from the stored step's."""
+        """Return whether this is a `once` step whose argument hash differs from the stored step's.
+
+        If either hash is missing, the result is False.
+        """
         return hashes_differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
 
 
 class StoredSteps:
-    """Tracks which stored steps a workflow's handler has reached while it is replayed.
+    """The steps that a workflow stored in earlier runs, to be matched with the steps that it requests in this run.
 
-    `notes` collects observations, such as differences between the requested and the stored steps.
+    A workflow's handler starts from the top in each run. A stored step is "reached" once the handler has requested it
+    again. `notes` collects what the worker should record about the steps, such as changed arguments.
     """
 
     def __init__(self, items: Iterable[StepItem]) -> None:
@@ -104,9 +112,10 @@ class StoredSteps:
         self.notes: list[StepNote] = []
 
     def reach(self, wanted: WantedStep, *, is_cleanup: bool = False) -> Items:
-        """Find the stored step that matches a requested step, mark it as reached, and return its items.
+        """Find the stored step that matches the step that the handler requests, and mark it as reached in this run.
 
-        Return an empty list if the step is new. Raises Mismatch if it conflicts with the stored steps.
+        Return the stored step as a list of `StepItem`s: one for each child task, or a single one if it has none. The
+        list is empty if the step is new. Raises Mismatch if it conflicts with the stored steps.
         """
         number = self._find_unnamed(wanted) if wanted.name is None else self._find_named(wanted, wanted.name)
         items = [] if number is None else self.take(number)
@@ -120,7 +129,11 @@ class StoredSteps:
         return items
 
     def reach_end(self) -> None:
-        """Record which stored steps and cleanup steps the handler skipped. Call this after the handler returns."""
+        """Add warnings to `notes` for the steps of earlier runs that this run skipped.
+
+        Call this after the handler returns. It covers steps without a name, and cleanup steps, which an earlier run
+        took while handling an exception.
+        """
         self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
         self._note_skipped_cleanups()
@@ -145,7 +158,7 @@ class StoredSteps:
             self._incomparable.setdefault((*function, hashed), (items[0].step, subject))
 
     def take(self, number: int) -> Items:
-        """Mark the stored step with this number as reached, and return its items."""
+        """Mark the stored step with this number as reached in this run, and return its `StepItem` records."""
         self._unnamed.pop(number, None)
         first, *_ = items = self._ahead.pop(number)
         if self._forgotten:
@@ -154,16 +167,17 @@ class StoredSteps:
         return items
 
     def unreached(self) -> list[int]:
-        """Return the numbers of the unnamed stored steps that the handler has not reached yet."""
-        # Named steps are excluded, because a handler is allowed to drop them.
+        """Return the numbers of the stored steps that have no name and that this run has not requested yet.
+
+        Steps with a name are left out, because new code is allowed to drop them.
+        """
         return [number for number in self._ahead if self._name_of(number) is None]
 
     def ahead(self) -> list[int]:
-        """Return the numbers of the stored steps that the handler has not reached yet.
+        """Return the numbers of the stored steps, named or not, that this run has not requested yet.
 
-        Steps that were kept from before a retry are excluded.
+        Negative numbers are left out. They mark steps that a retry has set aside for possible reuse.
         """
-        # Negative numbers belong to steps that were kept from before a retry.
         return [number for number in self._ahead if number > 0]
 
     def _name_of(self, number: int) -> str | None:
@@ -183,8 +197,10 @@ class StoredSteps:
         return number
 
     def _find_renamed(self, wanted: WantedStep) -> int | None:
-        """Find a step that was stored with a name but is now requested without one. Return its number, or None."""
-        # This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
+        """Return the number of a stored step that matches the requested one except that it has a name, or None.
+
+        This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
+        """
         if self._used_names or not self._by_name:
             return None
         for number, items in self._ahead.items():
@@ -212,9 +228,10 @@ class StoredSteps:
         return number
 
     def _adopt(self, wanted: WantedStep, name: str) -> int | None:
-        """Match a newly named step with the next unnamed stored step, and give the stored step that name.
+        """Handle a step whose name is not stored yet, for example because a deploy has added names to existing steps.
 
-        Return the stored step's number, or None if the requested step is new. Raises Mismatch if the two steps differ.
+        If the next stored step without a name is the same step, give it this name and return its number. If it is a
+        different step, raise Mismatch. Return None if the requested step is new.
         """
         if (number := next(iter(self._unnamed), None)) is None:
             if (kept := self._find_kept(wanted)) is None:
@@ -245,7 +262,10 @@ class StoredSteps:
                 return
 
     def _find_kept(self, wanted: WantedStep) -> int | None:
-        """Find a matching unnamed step among those kept from before a retry. Return its number, or None."""
+        """Return the number of a matching step that ran before the task was retried and can be reused, or None.
+
+        A retry sets such steps aside under negative numbers. Only those without a name are searched.
+        """
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
                 continue
