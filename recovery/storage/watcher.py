@@ -89,7 +89,7 @@ class WakeDelay:
         if (interrupt := self.interrupt) is not None:
             interrupt()
 
-    def count_look(self) -> None:
+    def record_poll(self) -> None:
         """Record that the worker polled for tasks.
 
         If it has had no task since its previous poll, this doubles how long it waits before it polls for a new task.
@@ -295,7 +295,7 @@ class _Watcher:
                     rest_seconds = max(cpu_seconds * REST_FACTOR, behind_seconds / REST_FACTOR)
                     topic.rest_until = now + min(rest_seconds, REST_SECONDS_MAX)
         for delay in {watch.delay for watch in watches if watch.delay is not None}:
-            delay.count_look()
+            delay.record_poll()
         _wake([watch for watch in watches if readiness_by_key[watch.key].ready_seconds is not None])
 
     def _sleep(self, until: float, *, listens: bool = True) -> None:

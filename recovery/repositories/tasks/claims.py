@@ -80,7 +80,7 @@ class ClaimRepository(Repository):
         search = self.new_search(queues, limit, with_isolated=with_isolated)
         # On PostgreSQL, one statement usually does both the locking and the marking.
         result = ShortPaths(self.unit).claim(owner, search) if self.unit.has_short_paths else None
-        return self.finish_claim(owner, search, self._run(search) if result is None else result)
+        return self.claim_search_result(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
         """Return the queues that have a task available now. A queue's limits may still keep that task from starting.
@@ -100,7 +100,7 @@ class ClaimRepository(Repository):
         queues = checked_names(queues, "queues")
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
-    def finish_claim(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
+    def claim_search_result(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
         """Claim the tasks in `result`, which a first run of the claim query has locked, and return their claims.
 
         If that run found fewer tasks than `search` asks for, more tasks are locked first.
