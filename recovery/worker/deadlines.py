@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from recovery.app import App, FunctionRoutes, Route
+from recovery.app import FunctionRoutes, Route
 from recovery.errors import Misconfigured
 from recovery.model.durations import span
+from recovery.model.functions import TaskFunction
 from recovery.model.options import EXPIRES_IN, KEEP_SECONDS_MIN, OPTIONS
 from recovery.queue import Queue
 from recovery.storage.log import warn_once
@@ -22,10 +23,7 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
     """Log a warning for each task function whose tasks would expire before all their retries could run."""
     # A service applies its own backoff, which the worker cannot read.
     default = Backoff(0) if queue.runtime.is_service else checked_backoff(queue.settings.backoff, "backoff")
-    functions = (route for shared in routes if isinstance(shared, FunctionRoutes) for route in shared.routes.values())
-    for route in functions:
-        if (function := route.function) is None:
-            continue
+    for route, function in _task_functions(routes):
         backoff = route.backoff or default
         expires_in = function._defaults.get("expires_in", EXPIRES_IN)
         longest_seconds = _total_seconds(replace(backoff, jitter=False), function.max_attempts - 1)
@@ -38,19 +36,27 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
             )
 
 
-def check_keep(queue: Queue, app: App) -> None:
+def check_keep(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
     """Raise Misconfigured if a task function asks to keep its ended tasks for longer than the queue keeps any task.
 
     This compares the function's `keep` option with the `retention_seconds` setting. If `keep` were longer, every
     attempt to send one of the function's tasks would fail.
     """
+    if queue.runtime.is_service:
+        return
     retention_seconds = queue.settings.retention_seconds
-    for name, function in () if queue.runtime.is_service else app.tasks.items():
+    for _, function in _task_functions(routes):
         if OPTIONS["keep"].rule.check(function._defaults.get("keep") or KEEP_SECONDS_MIN, "keep") > retention_seconds:
             raise Misconfigured(
-                f"The keep of {name} is longer than this worker's retention, which is {span(retention_seconds)}. "
-                "Lower keep, or raise --retention."
+                f"The keep of {function.name} is longer than this worker's retention, which is "
+                f"{span(retention_seconds)}. Lower keep, or raise --retention."
             )
+
+
+def _task_functions(routes: Sequence[Route | FunctionRoutes]) -> Iterator[tuple[Route, TaskFunction[..., ..., Any]]]:
+    for shared in routes:
+        if isinstance(shared, FunctionRoutes):
+            yield from ((route, route.function) for route in shared.routes.values() if route.function is not None)
 
 
 def _total_seconds(backoff: Backoff, wait_count: int) -> float:

@@ -126,7 +126,7 @@ class Worker(FormerWorkerMethods):
         check_guards(queue, callees, approval_valid_seconds)
         check_sessions(queue, callees)
         check_deadlines(queue, routes)
-        check_keep(queue, self.app)
+        check_keep(queue, routes)
         self.execution_state = self._state_class(queue, self.slots, owner, as_seconds(grace_seconds))
         self._install_overrides()
         self.queues = self.execution_state.queues
