@@ -48,9 +48,9 @@ NOW_ONCE: Final[sa.ScalarSelect[float]] = sa.select(NOW.label("now")).scalar_sub
 
 
 def host_time(connection: sa.Connection, clock: ManualClock | None) -> float | None:
-    """Return the current time as a SQL parameter, or None if the PostgreSQL server's clock is to be used instead.
+    """Return the current time for use in a query, or None if the query should use the PostgreSQL server's clock.
 
-    If a test clock is set, its time is returned on both SQLite and PostgreSQL.
+    A test clock, if given, always takes precedence.
     """
     if clock is not None:
         return clock.now

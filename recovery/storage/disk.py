@@ -1,6 +1,6 @@
 """Helpers that flush files to disk and delete folders.
 
-This module must import only the standard library, because the supervisor process loads it on its own.
+Import only the standard library here: `supervisor.py` loads this file without the rest of the package.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def write_synced(file: Path, text: str) -> None:
 
 
 def sync_file_systems(*folders: Path) -> None:
-    """Flush the entire file systems that contain these folders to disk, including other programs' writes."""
+    """Flush all pending writes to disk, even other programs', on each file system that holds one of the folders."""
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
         descriptor = os.open(folder, os.O_RDONLY)
         try:

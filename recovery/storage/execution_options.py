@@ -1,4 +1,4 @@
-"""Override execution options on the application's SQLAlchemy connection if they would break the library's queries."""
+"""Override SQLAlchemy execution options, such as `stream_results`, that would break the library's queries."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Other options, such as `schema_translate_map`, keep the caller's values.
 
 
 def set_plain_options(connection: sa.Connection) -> dict[str, Any]:
-    """Reset a connection's cursor and result options, such as `stream_results`, and return their previous values."""
+    """Override options that break the library's queries, such as `stream_results`, and return their old values."""
     former = {name: value for name, value in connection.get_execution_options().items() if name in PLAIN}
     if former:
         connection.execution_options(**{name: PLAIN[name] for name in former})
@@ -31,7 +31,7 @@ def set_plain_options(connection: sa.Connection) -> dict[str, Any]:
 
 @contextmanager
 def plain_options(connection: sa.Connection) -> Iterator[None]:
-    """Reset a connection's cursor and result options, such as `stream_results`, while the block runs."""
+    """Temporarily override the connection options that break the library's queries, such as `stream_results`."""
     former = set_plain_options(connection)
     try:
         yield

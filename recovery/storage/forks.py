@@ -1,7 +1,7 @@
 """Stop a forked child process from using its parent's connections, threads and locks (clause 9.5).
 
-Python runs its fork hooks only when Python itself forks. uWSGI forks in C, which skips the hooks. Code must therefore
-call `notice_fork` before it uses anything that may have been inherited from a parent process.
+Call `notice_fork` before using any of these. Python's fork hooks are not enough, because servers such as uWSGI fork in
+C and skip them.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ That thread always reports back, unless it is interrupted at just the wrong mome
 
 
 class _Call(Generic[T, R]):
-    """One thread's write that is waiting to run in a batch, and its result once the batch has run."""
+    """One thread's write in a group commit, and its eventual result."""
 
     # If `answers` stays empty, the thread must run the write by itself.
 
@@ -52,10 +52,10 @@ class _Call(Generic[T, R]):
 
 
 class GroupCommit(Generic[T, R]):
-    """Combines concurrent writes from several threads into one transaction.
+    """Combines concurrent writes from several threads into one transaction. The writes must be idempotent.
 
-    The writes must be idempotent. If a batch fails, each thread retries its own write alone, so an error reaches only
-    the thread that caused it. CommitUnknown is raised if that retry fails and the batch may have been committed.
+    If the shared transaction fails, each thread repeats its own write alone, so one bad write cannot fail the others. A
+    thread gets CommitUnknown if it remains unclear whether its write was stored.
     """
 
     # A single write runs as `one(item)`, and a batch runs as `many(items)`.
@@ -72,7 +72,7 @@ class GroupCommit(Generic[T, R]):
         self._waiting: list[_Call[T, R]] = []
 
     def __call__(self, item: T) -> R:
-        """Write one item, either alone or in a batch with other threads' items, and return its result."""
+        """Write one item and return the result. The write may share a transaction with other threads' writes."""
         notice_fork()
         call: _Call[T, R] = _Call(item)
         with self._lock:

@@ -78,8 +78,8 @@ def alembic_upgrade(
 
     It uses Alembic's connection and transaction. Tables at this revision or a later one are left unchanged.
 
-    `alembic upgrade --sql` cannot inspect the tables, so pass their current revision as `from_revision`. Without that
-    argument, it prints the SQL that creates the tables.
+    Pass the tables' current revision as `from_revision` if you use `alembic upgrade --sql`, which cannot inspect them.
+    Without this argument, that command prints SQL that creates the tables from scratch.
     """
     from alembic import op
 

@@ -74,9 +74,9 @@ def session_of(bind: Any) -> Any:
 
 
 def check_same_session(bind: Any, session: object) -> None:
-    """Raise Misconfigured if a scoped session now refers to a different session than when `queue.on()` was called.
+    """Raise Misconfigured if a `scoped_session` has switched to another session since `queue.on()` was called.
 
-    Committing the new session would not store the queue's writes.
+    The queue would write to the old session, while the application commits the new one.
     """
     with suppress(RuntimeError):  # Flask has no scope outside a context.
         # A scope that has no session is allowed. It is assumed to be a helper thread, as with `asyncio.to_thread`, that
@@ -114,11 +114,7 @@ class SessionSavepoints(Savepoints):
         return super()._run_guarded(in_session)
 
     def _announce_changes(self) -> None:
-        """Notify other processes of a session's changes.
-
-        On PostgreSQL, the notification is deferred until the session has committed, unless the session is bound to a
-        single connection.
-        """
+        """Notify other processes of the session's changes. On PostgreSQL, this usually happens after the commit."""
         # The notification is deferred because PostgreSQL serializes the commits of transactions that contain a NOTIFY.
         if self.backend.has_one_writer or isinstance(self._session.get_bind(), sa.Connection):
             super()._announce_changes()  # Notify now: a session that is bound to a connection may not commit it.
@@ -149,19 +145,16 @@ def _announce_committed(session: Session) -> None:
 
 
 def _raise_once(interruptions: list[BaseException], *_: object) -> None:
-    """Raise an exception, such as a KeyboardInterrupt, that was held back until a session had finished its commit.
-
-    This is a listener for the session's `after_transaction_end` event. It raises only on its first call.
-    """
+    """Re-raise an exception, such as KeyboardInterrupt, that was caught to let a session finish its commit."""
     # SQLAlchemy's `once=True` is not enough, because it calls a listener again if the listener raised.
     if interruptions:
         raise interruptions.pop()
 
 
 def _announce_write(session: Session, table: sa.Table) -> None:
-    """Signal to a session's event listeners that the session has written to the database.
+    """Make the library's write look like an ORM write to the session's event listeners.
 
-    Transaction managers such as zope.sqlalchemy roll a session back unless they have seen an ORM write.
+    Otherwise, a transaction manager such as zope.sqlalchemy would see no changes and roll back.
     """
     # Execute a dummy ORM UPDATE that never reaches the database.
     if not session.dispatch.do_orm_execute:
@@ -182,10 +175,7 @@ _mapped_classes: Final[dict[sa.Table, type]] = {}
 
 
 def _mapped_class(table: sa.Table) -> type:
-    """Return a cached ORM class for one of the queue's tables, so that an ORM UPDATE can be built for it.
-
-    The application's own mappings are not affected.
-    """
+    """Return an ORM class for one of the queue's tables, without affecting the application's own mappings."""
     from sqlalchemy.orm import registry
 
     mapped = _mapped_classes.get(table)

@@ -34,10 +34,7 @@ class Spare:
         self._connections: list[sa.Connection] = []
 
     def close_with(self, engine: sa.Engine) -> None:
-        """Arrange for the cached connection to be closed when the queue's engine is disposed of.
-
-        The engine is also disposed of automatically if the queue is garbage-collected.
-        """
+        """Close the cached connection later, when the engine is disposed of or the queue is garbage-collected."""
         connections = self._connections  # The engine must not refer to this object, or it would never be collected.
         sa.event.listen(engine, "engine_disposed", lambda _: _disconnect(connections))
         finalizer = weakref.finalize(self, _dispose_dropped, engine)
@@ -77,7 +74,10 @@ class Spare:
 
 
 class Extras:
-    """Closes extra idle connections, so that a process keeps only one unless it often runs concurrent transactions."""
+    """Closes idle connections, so that a process normally keeps only one.
+
+    A process that often runs concurrent transactions may keep more.
+    """
 
     # No lock is needed, because a race between threads costs at most one connection.
 
@@ -86,17 +86,14 @@ class Extras:
         self._overlap_at = 0.0
 
     def close_unless_needed(self, connection: sa.Connection) -> None:
-        """Close an extra idle connection, unless concurrent transactions are frequent enough to need it."""
+        """Close a surplus connection, unless this process often runs several transactions at once."""
         self._overlaps += 1
         self._overlap_at = time.monotonic()
         if self._overlaps <= OVERLAPS_MAX:
             connection.invalidate()
 
     def note_failure(self) -> None:
-        """Arrange for the pool's idle connections to be closed later. Call this when a transaction has failed.
-
-        A failure returns connections to the pool, where they would otherwise stay open.
-        """
+        """Schedule a cleanup of the pool, because a failed transaction leaves idle connections in it."""
         self._overlaps = OVERLAPS_MAX + 1
         self._overlap_at = time.monotonic()
 

@@ -1,6 +1,6 @@
-"""Topics: coarse labels for the data that a transaction changed.
+"""Topics, which name a kind of database change, such as "a task has ended".
 
-A waiting thread watches a topic, so that unrelated commits do not wake it.
+A waiting thread subscribes to a topic, so that unrelated commits do not wake it.
 """
 
 from __future__ import annotations

@@ -49,10 +49,10 @@ logger = logging.getLogger("recovery")
 
 
 class Readiness(NamedTuple):
-    """The result of polling for something to do, such as a claimable task in one queue.
+    """The result of checking the database for work, such as a claimable task.
 
-    `ready_seconds` is how long an item has been ready, or None if nothing is ready. `next_seconds` is the time until
-    the next item becomes ready, or None if no item is scheduled.
+    `ready_seconds` is how long work has been waiting. `next_seconds` is the time until scheduled work becomes ready.
+    Each is None if there is no such work.
     """
 
     ready_seconds: float | None
@@ -67,10 +67,9 @@ It uses the listening connection if one is passed, and otherwise opens its own t
 
 
 class WakeDelay:
-    """The time that an idle worker waits before it polls for a new task, so that workers do not all poll at once.
+    """An idle worker's delay before it polls for a new task, so that workers do not all poll at once.
 
-    The delay drops to zero when the worker claims or ends a task, and doubles with each poll that finds nothing. Its
-    upper limit grows with the number of other workers on the same queues.
+    The delay doubles while the worker stays idle. The more workers share its queues, the longer the delay can get.
     """
 
     # No lock is needed, because a race costs only one extra poll or delay.
@@ -90,10 +89,7 @@ class WakeDelay:
             interrupt()
 
     def record_poll(self) -> None:
-        """Record that the worker polled for tasks.
-
-        If it has had no task since its previous poll, this doubles how long it waits before it polls for a new task.
-        """
+        """Double the worker's polling delay, up to a limit, if the worker has been idle since its last poll."""
         if not self._has_worked:
             self._seconds = min(2 * self._seconds or RIVAL_SECONDS, self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
         self._has_worked = False
@@ -105,7 +101,7 @@ class WakeDelay:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Watch:
-    """A request to be woken by a callback when something becomes ready in the database, such as a claimable task."""
+    """A subscription that calls `wake` when the database has work ready, such as a claimable task."""
 
     engine: sa.Engine
     topic: str
@@ -178,7 +174,7 @@ class _Watcher:
                 self._sleep(min(changes.read_at, self._poll_if_due(), self.linger_until))
 
     def _watched_topics(self) -> list[str] | None:
-        """Return the names of the watched topics, or None if the idle watcher thread should now exit."""
+        """Return the topics (kinds of change) that threads are waiting for, or None if the watcher should exit."""
         with _lock:
             if time.monotonic() < self.linger_until:
                 return list(self.topics)
@@ -222,10 +218,7 @@ class _Watcher:
         _wake(eager)
 
     def _delays(self) -> set[WakeDelay]:
-        """Return the `WakeDelay` of each waiting worker, which says how long a poll for new tasks may be put off.
-
-        Returns an empty set if any waiting thread has no delay, because the poll must then happen immediately.
-        """
+        """Return the polling delays of the waiting workers, or an empty set if any thread needs an immediate poll."""
         delays = set()
         with _lock:
             for topic in self.topics.values():
@@ -236,10 +229,7 @@ class _Watcher:
         return delays
 
     def _wait_for_rivals(self) -> bool:
-        """Sleep for a short random time before polling for new tasks. Return whether it slept.
-
-        This keeps the idle workers of different processes from all competing for the same new task at once.
-        """
+        """Sleep for a short random time, so that idle workers do not all poll at once. Return whether it slept."""
         # Notifications that arrive in the meantime stay unread in the socket.
         delays = self._delays()
         for delay in delays:
@@ -256,7 +246,7 @@ class _Watcher:
             return min((max(topic.poll_at, topic.rest_until) for topic in self.topics.values()), default=math.inf)
 
     def _poll_if_due(self) -> float:
-        """Poll the database for each topic whose poll is due, and return the monotonic time for the next call."""
+        """Run the database polls that are due, and return when to call this again, as a `time.monotonic()` value."""
         now = time.monotonic()
         watches: dict[PollFunction, list[Watch]] = defaultdict(list)
         with _lock:

@@ -126,7 +126,7 @@ def open_engine(
 
 
 def lend_credentials(engine: sa.Engine, url: str) -> None:
-    """Make future engines for a URL connect with the credentials and TLS settings of the application's engine."""
+    """Reuse this engine's credentials and TLS settings whenever the library opens an engine for `url`."""
     _credential_sources[parse_url(url)] = engine, copy_context()  # Listeners may need the current Flask app.
 
 
@@ -137,7 +137,7 @@ def check_tls(url: str | sa.URL, engine: sa.Engine) -> None:
 
 
 def needs_application_credentials(engine: sa.Engine, url: str | sa.URL) -> bool:
-    """Return whether connecting to a URL requires credentials from the application's code."""
+    """Return whether connecting to a URL needs application code, such as a function that supplies the password."""
     # The engine's credentials apply only to a URL with the same server, database and user.
     urls = (engine.url, read_url(url))
     logins = {
@@ -239,7 +239,7 @@ def without_row_logs(engine: sa.Engine) -> sa.Engine:
 
 
 def allow_commit(connection: sa.Connection) -> None:
-    """Allow the connection's next COMMIT. Without this call, committing a library-owned transaction raises an error."""
+    """Mark the next COMMIT as coming from the library. Application code may not commit the library's transactions."""
     connection.info[_MAY_COMMIT] = True
 
 

@@ -74,10 +74,9 @@ class Rows(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The database changes that a listener has detected, as sets of topics (labels for the changed data).
+    """The topics (kinds of database change) that a listener has detected for certain, and those that it suspects.
 
-    The topics in `certain` have changed, and those in `possible` may have changed. Call the listener's `read` again by
-    the monotonic time `read_at`, even if no notification arrives, because some changes are found only by polling.
+    Some changes send no notification, so read the listener again by `read_at`, a `time.monotonic()` value.
     """
 
     certain: Collection[str]
@@ -96,10 +95,9 @@ class Listener(Protocol):
         ...
 
     def lent(self) -> AbstractContextManager[sa.Connection | None]:
-        """Return a context manager that yields the listener's connection, so that the caller can run queries on it.
+        """Borrow the listener's connection for queries in a `with` block. Yields None if it cannot be shared.
 
-        It yields None if the caller has to use another connection. Call `read` after the block, because notifications
-        may have arrived during the queries.
+        Call `read` afterwards, because notifications may have arrived during the queries.
         """
         ...
 
@@ -143,9 +141,9 @@ class Backend(Protocol):
         ...
 
     def url_of(self, engine: sa.Engine) -> sa.URL:
-        """Return a URL with which the queue can open its own connections to the database of an application's engine.
+        """Return the database URL of an application's engine, so that the queue can open its own connections.
 
-        Raises Misconfigured if the engine does not reveal its database, as when it connects through `creator=`.
+        Raises Misconfigured if the URL is unknown, for example because the engine uses `creator=`.
         """
         ...
 
@@ -194,10 +192,9 @@ class Backend(Protocol):
         ...
 
     def keep_plans_on_indexes(self, connection: sa.Connection, metadata: sa.MetaData) -> None:
-        """Delete the statistics that SQLite's ANALYZE collected while the tables were still small.
+        """Delete SQLite planner statistics that date from when the tables were small, because they cause table scans.
 
-        They would make SQLite keep scanning whole tables instead of using indexes. Call this in a write transaction. It
-        does nothing on PostgreSQL.
+        Call this in a write transaction. It does nothing on PostgreSQL.
         """
         ...
 
@@ -228,9 +225,9 @@ class Backend(Protocol):
         ...
 
     def lock_principals(self, connection: sa.Connection) -> None:
-        """Acquire the lock that lets only one transaction at a time create an access token or a webhook.
+        """Lock out other transactions that create an access token or webhook, to prevent duplicate names.
 
-        A token and a webhook must not share a name. They are in different tables, so no unique index can enforce that.
+        A unique index is not enough, because names must be unique across the token and webhook tables.
         """
         ...
 
@@ -256,10 +253,9 @@ class Backend(Protocol):
         ...
 
     def after_begin(self, connection: sa.Connection, begin: Begin) -> None:
-        """Send BEGIN for one of the library's own SQLite transactions, and take the write lock if it will write.
+        """On SQLite, send BEGIN, and take the write lock for a write transaction. Does nothing on PostgreSQL.
 
-        Call this after SQLAlchemy's `begin()`, once the engine's `begin` listeners have run. It does nothing on
-        PostgreSQL, where `on_begin` starts the transaction.
+        Call this after SQLAlchemy's `begin()` has returned, and only for the library's own transactions.
         """
         ...
 
@@ -287,10 +283,10 @@ class Backend(Protocol):
         ...
 
     def check_commit(self, connection: sa.Connection) -> None:
-        """Raise an error if the transaction that was just committed cannot be trusted.
+        """Check for failures that COMMIT itself does not report. Call this right after committing.
 
-        On PostgreSQL, this raises CommitUnknown if the commit may not have reached the synchronous standby. On SQLite,
-        it raises `LocksLost` if the process lost its file locks during a read.
+        Raises CommitUnknown if PostgreSQL's synchronous standby may have missed the commit. Raises `LocksLost` if
+        SQLite lost its file locks during a read.
         """
         ...
 
@@ -299,7 +295,7 @@ class Backend(Protocol):
         ...
 
     def listener(self, connection: sa.Connection) -> Listener | None:
-        """Return a `Listener` that takes over a dedicated connection, or None if the connection cannot listen."""
+        """Return a `Listener` for database changes, or None if unsupported. It takes over the connection."""
         ...
 
     def insert(self, connection: sa.Connection, insert: sa.Insert, rows: Sequence[Mapping[str, Any]]) -> Rows:
@@ -314,9 +310,9 @@ class Backend(Protocol):
         insert: sa.Insert,
         rows: Sequence[Mapping[str, Any]],
     ) -> Rows:
-        """Run an UPDATE and then an INSERT, which PostgreSQL combines into one statement to save a round trip.
+        """Run an UPDATE, and then insert `rows` only if the UPDATE changed exactly `len(rows)` rows.
 
-        The UPDATE is expected to change one row for each item in `rows`. If it does not, nothing is inserted.
+        On PostgreSQL, both run as one statement, to save a round trip.
         """
         ...
 

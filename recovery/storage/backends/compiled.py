@@ -1,10 +1,9 @@
 """Compile SQLAlchemy Core statements once, and execute them directly on the database driver.
 
-This is faster, because SQLAlchemy's overhead is greater than the time that SQLite needs to run a statement. SQLAlchemy
-is bypassed only if the application neither logs statements nor listens for them.
+This saves SQLAlchemy's overhead, which on SQLite takes longer than the statement itself.
 
-A statement object is compiled on its second execution. Statements that are rebuilt for each use therefore still go
-through SQLAlchemy.
+It applies only to statement objects that are reused. If the application logs statements or listens for them, everything
+still goes through SQLAlchemy.
 """
 
 from __future__ import annotations
@@ -48,10 +47,9 @@ class Compiled:
 
 
 class Driver(NamedTuple):
-    """A backend's hooks for executing compiled statements directly on its driver.
+    """The functions that run SQL directly on a database driver, bypassing SQLAlchemy.
 
-    `can_run` returns whether a connection allows direct execution. `run` executes a statement once for each set of
-    values.
+    `can_run` checks whether a connection allows this. `run` executes a statement once per set of parameters.
     """
 
     paramstyle: str
@@ -64,7 +62,7 @@ _compiled: Final[WeakKeyDictionary[Any, dict[tuple[str, ...], Compiled | None]]]
 
 
 def mark_reusable(statement: sa.Executable) -> sa.Executable:
-    """Mark a statement as reusable, so that it is compiled and cached on its first execution instead of its second."""
+    """Mark a statement for caching on its first execution. Unmarked statements are cached only once they are reused."""
     # This saves SQLAlchemy from compiling the statement as well.
     _compiled[statement] = {}
     return statement

@@ -1,4 +1,4 @@
-"""Helpers for row locks: lock a row by upserting it, or try to acquire a lock with a short timeout."""
+"""Helpers that lock a row that may not exist yet, or give up on a row lock after a short wait."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ SWAP_TIMEOUT: Final = sa.text(
 
 @cache
 def upsert(dialect: str, table: sa.Table, column: str) -> sa.Insert:
-    """Return a statement that inserts rows, or locks them if they already exist.
+    """Return an INSERT ... ON CONFLICT DO UPDATE statement, for locking rows that may not exist yet.
 
-    In an existing row, it updates only the given column. It returns all rows, whether new or existing.
+    In existing rows, only `column` is updated. The statement returns both new and existing rows.
     """
     insert = sqlite.insert(table) if dialect == "sqlite" else postgresql.insert(table)
     changes = {column: insert.excluded[column]}

@@ -97,8 +97,8 @@ def _is_any(element: Any, compiler: Any, **options: Any) -> str:
 class is_same(FunctionElement[bool]):  # noqa: N801 - a SQL function
     """The SQL condition `column = value`, written so that PostgreSQL has to use the column's index.
 
-    With a plain `=`, PostgreSQL may keep scanning the whole table because the table was once small. If the query has an
-    ORDER BY, put this column first in it.
+    With a plain `=`, PostgreSQL may reuse a table scan that it planned while the table was small. Any ORDER BY in the
+    query should start with this column.
     """
 
     inherit_cache = True
@@ -111,9 +111,9 @@ def _is_same(element: Any, compiler: Any, **options: Any) -> str:
 
 
 class text_after(FunctionElement[str]):  # noqa: N801 - a SQL function
-    """The SQL function `text_after(text, start)`, which extracts the text between `start` and the next double quote.
+    """A SQL function that extracts a string from JSON text without parsing it. The result is NULL if nothing matches.
 
-    It returns NULL if there is no match.
+    For example, `text_after('{"name":"Ann"}', '"name":"')` is `Ann`: everything up to the next double quote.
     """
 
     type = sa.Text()

@@ -31,8 +31,8 @@ def alembic_filter(
     In `env.py`, write `context.configure(…, include_name=recovery.alembic_filter())`. Pass each `table_prefix` that you
     use. If you already have an `include_name` function, pass it here, and it is applied to all other names.
 
-    You do not need to pass `schema` in `env.py`, where the filter finds recovery's tables in any schema. Pass it only
-    if you call Alembic's `compare_metadata` yourself, because that function does not run `env.py`.
+    Pass `schema` only if you call Alembic's `compare_metadata` yourself, which skips `env.py`. Inside `env.py`, the
+    filter finds recovery's tables in any schema.
     """
     table_sets = [Settings(table_prefix=prefix, schema=schema).tables for prefix in table_prefixes or ("",)]
 
@@ -89,9 +89,9 @@ def _add_call(migration: MigrationContext, tables: Tables, script: Any, argument
 
 
 def _highest_revision_in_scripts(migration: MigrationContext, tables: Tables) -> str:
-    """Return the highest revision of recovery's tables that the application's Alembic scripts upgrade to.
+    """Return the highest revision that the application's scripts pass to `alembic_upgrade` for these tables.
 
-    Returns an empty string if no script upgrades those tables.
+    Returns an empty string if there is no such call.
     """
     files = [Path(script.path) for script in migration.script.walk_revisions()] if migration.script else []
     calls = (call for file in files if file.suffix == ".py" for call in _upgrade_calls(file))

@@ -1,7 +1,8 @@
-"""Convert the tables of the first release (905cba8), which are keyed by task id, to revision 0001.
+"""Convert the tables of recovery's first release (commit 905cba8) to schema revision 0001.
 
-This conversion cannot be an Alembic revision, because the first release already used the name 0001 for another schema.
-It spells out every column, so that it does not depend on the current table definitions. Rows are copied inside the
+This cannot be a normal Alembic revision, because that release used the name 0001 for a different schema.
+
+The SQL lists every column, so later changes to the table definitions cannot affect it. Rows are copied inside the
 database, so large tables need no extra memory.
 """
 
@@ -113,7 +114,10 @@ def has_tables(connection: sa.Connection, prefix: str) -> bool:
 def convert(
     context: MigrationContext, prefix: str, create_tables: Callable[[], None], report: Callable[[str], object]
 ) -> None:
-    """Convert the first release's tables to revision 0001 in the open transaction, or print the SQL in offline mode."""
+    """Convert the first release's tables to revision 0001, inside the caller's transaction.
+
+    In Alembic's offline mode, this only prints the SQL.
+    """
     # `create_tables` is a callback that runs revision 0001.
     dialect = context.dialect.name
     old = f"{prefix}recovery_old_"
@@ -133,7 +137,7 @@ def convert(
 
 
 def _batches(connection: sa.Connection, tasks: str, report: Callable[[str], object]) -> Iterator[tuple[int, int]]:
-    """Yield ranges of task numbers, so that the tasks can be converted in batches, and report progress."""
+    """Split the tasks into batches for conversion, and yield each batch's range of task numbers."""
     total = connection.exec_driver_sql(f"SELECT count(*) FROM {tasks}").scalar_one()
     report(f"Converting {total:,} tasks of release 0.1.0 (schema 0002).")
     after = -1

@@ -63,10 +63,9 @@ def statements(dialect: str, tables: Tables, start: str | None, target: str, is_
 
 
 def start_of(connection: sa.Connection | None, tables: Tables, stored: str | None) -> str | None:
-    """Return the revision that an upgrade starts from.
+    """Return the revision to upgrade from, which is normally the one stored in the database.
 
-    This is `stored`, the revision recorded in the database. The exception is the first release's tables, which get a
-    special revision name because they must be converted first.
+    For tables created by recovery's first release, this returns `release_905cba8.REVISION`.
     """
     # The first release's tables are detected by their columns instead, because they may be labelled 0001, which is also
     # the name of a current revision.
@@ -82,7 +81,7 @@ def run(
     target: str,
     report: Report,
 ) -> None:
-    """Prepare the database for an upgrade, and then apply the pending revisions of an Alembic migration context."""
+    """Prepare the database for an upgrade, and then apply the pending Alembic revisions."""
     connection = None if migration.as_sql else migration.connection
     if migration.dialect.name == "postgresql":
         if start is None:
@@ -155,7 +154,7 @@ def _restoring_pragmas(connection: sa.Connection | None) -> Iterator[None]:
 
 
 def _scripts_start(start: str | None) -> str | None:
-    """Return the revision from which Alembic takes over: `start`, or "0001" for the first release's tables."""
+    """Return the revision that the tables will be at just before the first Alembic script runs."""
     # The first release's tables are converted to revision 0001 before any script runs.
     return "0001" if start == release_905cba8.REVISION else start
 

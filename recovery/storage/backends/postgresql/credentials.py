@@ -167,7 +167,7 @@ def connect_like(own: sa.Engine, engine: sa.Engine, context: Context | None, *, 
 
 
 class _Unchanged(str):
-    """A marker type for connection arguments, used to detect whether a `do_connect` listener overwrites them."""
+    """A string that marks a connection argument as untouched by the application's `do_connect` listeners."""
 
     # Comparing values would not detect an assignment, because an earlier request may have left the same value in place.
 
@@ -175,10 +175,7 @@ class _Unchanged(str):
 
 
 def _marked_copy(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Copy the connection arguments, and wrap the values of `options` and `server_settings` in a `str` subclass.
-
-    If one of them is a plain `str` again later, a `do_connect` listener has overwritten it.
-    """
+    """Copy the connection arguments, and tag `options` and `server_settings` to detect if they are overwritten."""
     copied = dict(arguments)
     if isinstance(options := copied.get("options"), str):
         copied["options"] = _Unchanged(options)
@@ -196,9 +193,9 @@ def _has_unchanged_options(arguments: Mapping[str, Any]) -> bool:
 def _remove_location_options(
     options: dict[str, str], url: sa.URL, in_url: Mapping[str, str], *, keeps_options: bool
 ) -> list[str]:
-    """Remove any server, database or schema that a `do_connect` listener selected, and return what was removed.
+    """Drop any server, database or schema chosen by a `do_connect` listener, and list the dropped options.
 
-    A listener may select the tenant of the current web request, but the queue's connections serve all tenants.
+    An application may use such a listener to connect to the current tenant, but the queue serves all tenants.
     """
     names = [name for name in _location_arguments(url) if options.get(name) not in (None, in_url.get(name))]
     if keeps_options and "options" in names:
@@ -237,9 +234,9 @@ def _connect_with_optional_settings(dialect: sa.Dialect, positional: Any, argume
 
 
 class _Intercepted(BaseException):
-    """Raised in place of connecting when an application's `do_connect` listener calls `dialect.connect()`.
+    """Carries the arguments that an application's `do_connect` listener passed to `dialect.connect()`.
 
-    The queue runs the listener only to learn its connection arguments, such as a password. This exception carries them.
+    Raising it lets the queue learn those arguments, such as a password, without opening a connection.
     """
 
 

@@ -1,9 +1,9 @@
-"""The SQL statements that take locks and apply settings around a schema upgrade on PostgreSQL.
+"""The SQL that takes locks and applies settings for a schema upgrade on PostgreSQL.
 
-The upgrade never reads the results of these statements, so `recovery migrate --sql` can print them without a database.
+The statements are fixed in advance, so `recovery migrate --sql` can print them without a database.
 
-All settings are local to the transaction, which makes them safe behind PgBouncer. They are restored after the upgrade,
-because the transaction may belong to the application.
+The settings last for one transaction at most, which is safe behind PgBouncer. The upgrade restores the old values when
+it ends, because the application may go on using the transaction.
 """
 
 from __future__ import annotations
@@ -157,10 +157,10 @@ def sql_to_move_misplaced_tables(connection: sa.Connection, tables: Tables) -> s
 
 
 def lacks_schema(connection: sa.Connection, schema: str | None) -> bool:
-    """Return whether the queue's PostgreSQL schema has to be created.
+    """Return whether the PostgreSQL schema for the queue has to be created.
 
-    Call this inside a `with exclusively(...)` block, which sets the search path. Raises Misconfigured if the schema can
-    be neither used nor created.
+    Raises Misconfigured if no schema is selected, or the database role lacks privileges. Call this inside
+    `with exclusively(...)`, which sets the search path.
     """
     current, exists, may_create = connection.execute(
         sa.text(

@@ -1,10 +1,8 @@
 """Control when the application's own SQLite transactions begin and commit.
 
-In SQLite, a transaction that has read data cannot write after another connection has written. Engines set up by
-`prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT.
-
-Before the first write, they also acquire the library's write lock. It keeps other writers out even if SQLite loses its
-own lock.
+A SQLite transaction fails if another connection commits between its first read and its first write. Engines set up by
+`prepare_engine` therefore delay BEGIN until the first write, DDL statement or SAVEPOINT. They also take the library's
+write lock before writing, as a backup for SQLite's own lock.
 
 On other engines, releasing a savepoint can commit the whole transaction by accident. `keep_open` prevents that.
 """
@@ -66,10 +64,9 @@ def begin_before_write(connection: sa.Connection, _cursor: Any, statement: str, 
 
 
 def _lock_after_write(connection: sa.Connection, _cursor: Any, statement: str, *_: Any) -> None:
-    """Acquire the library's locks late, on a connection that was opened before the database switched to WAL mode.
+    """Take the library's file locks if a write has just revealed that the database is now in WAL mode.
 
-    The locks are normally taken before a write. But they apply only in WAL mode, and this connection may learn of the
-    switch only by writing.
+    Only connections opened before the switch to WAL mode need this. All others take the locks before they write.
     """
     # A connection detects the switch only when it accesses the file. It cannot check before the write, because a
     # transaction that has read cannot wait for other writers.
@@ -130,9 +127,9 @@ def _on_savepoint(connection: sa.Connection, *_: Any) -> None:
 
 
 def _ends_older_savepoint(connection: sa.Connection, *_: Any) -> bool:
-    """Record that a savepoint is ending, and return whether releasing it could commit the whole transaction.
+    """Record the end of a savepoint, and return whether it was created before `keep_open` was called.
 
-    That is a risk for the savepoints that the application had already opened when the library joined its transaction.
+    Releasing such a savepoint could commit the whole transaction by accident.
     """
     transaction = connection.get_transaction()
     if transaction not in _newer_savepoints:

@@ -46,10 +46,9 @@ class Checkpoints:
     _changes: int = 0
 
     def pace(self, driver: Any, log: str) -> None:
-        """Turn automatic checkpoints on or off for the next write, to limit them to two a second if the log is large.
+        """Limit SQLite's checkpoints to two a second while the write-ahead log is large. Call this before each write.
 
-        A large write-ahead log usually means that a long read is blocking checkpoints, so attempting one after every
-        commit would only waste time.
+        A large log usually means that a long read is blocking checkpoints, so more attempts would only waste time.
         """
         now = time.monotonic()
         is_large = False

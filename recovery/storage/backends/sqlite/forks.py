@@ -27,9 +27,9 @@ _exclusive_lock = threading.Lock()
 
 
 def enter(connection: object) -> None:
-    """Mark a connection as in use by this thread, so that forks in other threads wait until `leave` is called.
+    """Mark a connection as in use, so that other threads wait for `leave` before they fork.
 
-    Blocks while another thread is forking, or has paused all other SQLite work with `alone()`.
+    Blocks while another thread needs SQLite to itself, for example during a fork.
     """
     thread = threading.get_ident()
     while True:
@@ -59,10 +59,10 @@ def no_fork() -> Iterator[None]:
 
 @contextmanager
 def alone(patience_seconds: float) -> Iterator[None]:
-    """Run the block while no other thread is using SQLite.
+    """Try to keep other threads from using SQLite while the block runs.
 
-    If other threads do not finish within the timeout, the block runs anyway. It also runs without waiting if this
-    thread is already using SQLite.
+    This waits up to `patience_seconds` for them to finish, and then runs the block regardless. To avoid a deadlock, it
+    does not wait if the calling thread is itself using SQLite.
     """
     if threading.get_ident() in _users.copy().values():  # Another thread may be waiting for this one.
         yield
@@ -76,7 +76,7 @@ def alone(patience_seconds: float) -> Iterator[None]:
 
 
 class Children:
-    """Tracks the child processes that are forked from now on, to detect whether any of them is still running."""
+    """Detects whether any forked child process is still running. Only forks after this object's creation count."""
 
     # Each child inherits a pipe, and holds it open until it exits or calls exec. This also works for forks made by C
     # code.

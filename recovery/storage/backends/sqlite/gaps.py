@@ -70,7 +70,7 @@ def gaps_of(log: str) -> Gaps:
 
 
 def has_other_tables(driver: Any) -> bool:
-    """Return whether an application shares the database file, judging by tables that do not belong to a queue."""
+    """Return whether the database has tables other than recovery's, which suggests that an application shares it."""
     query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
     names = {name for (name,) in driver.execute(query).fetchall()}
     version = tables().version.name

@@ -1,17 +1,14 @@
-"""Protect SQLite databases against the loss of their POSIX file locks.
+"""Protect SQLite databases against the loss of their POSIX file locks. This works only on Linux.
 
-SQLite marks its files as in use with POSIX locks. A process loses these locks as soon as any of its code closes the
-same file, and a forked child does not inherit them. Another process may then delete the write-ahead log while it is
-still in use.
+SQLite marks its files as in use with POSIX locks. A process loses these locks when any of its code closes the same
+file, and a forked child does not inherit them. Another process may then delete a write-ahead log that is still in use.
 
-This module therefore adds open file description (OFD) locks on the same bytes. They are not lost in this way, and
-forked children share them. They are set on SQLite's own file descriptors, because opening and closing the file would
-drop SQLite's locks. OFD locks exist only on Linux; on other systems, this module locks nothing.
+This module therefore duplicates the locks as open file description (OFD) locks, which have neither weakness. It uses
+SQLite's own file descriptors, so that it never has to close one.
 
-A read transaction holds one more POSIX lock, which protects the pages that it reads. This module cannot duplicate that
-lock, because SQLite does not reveal which byte it locked. It detects the loss instead, with a *probe*: a POSIX lock on
-an unused byte of the `-shm` file. If the probe is gone when a read ends, SQLite has lost its locks too, and the read is
-retried. A lost probe is never set again while a read is running, so this check finds a loss at any point in the read.
+A read transaction's lock cannot be duplicated, because SQLite does not reveal its position. Instead, this module sets a
+*probe*: an extra POSIX lock that is lost whenever SQLite's locks are. If the probe is gone when a read ends, the read
+is retried.
 """
 
 from __future__ import annotations
@@ -63,7 +60,7 @@ Identity = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class LockedFiles:
-    """The identities of a connection's database, `-shm` and `-wal` files, kept to detect if a file is replaced."""
+    """The inodes of a SQLite database file and its `-shm` and `-wal` files, for detecting that one was replaced."""
 
     path: str
     database: Identity
@@ -94,7 +91,7 @@ call_after_fork(_reads.clear)
 
 
 def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
-    """If a database is in WAL mode, lock its files, so that no other process deletes the log while it is in use.
+    """In WAL mode, lock a database's files, so that no other process deletes the write-ahead log.
 
     The locked files are recorded in the connection's `info` dict.
     """
@@ -104,10 +101,10 @@ def lock_if_wal(driver: Any, info: dict[Any, Any]) -> None:
 
 
 def lock_files(path: str) -> LockedFiles:
-    """Lock a new connection's database files, to show other processes that they are in use.
+    """Lock a database's files, to show other processes that they are in use. `path` must be the one SQLite uses.
 
-    Call this after the connection's first read, with the path that SQLite uses. Call `unlock_files` before closing the
-    connection. Raises Busy on a timeout, and Unavailable if the files no longer exist.
+    Call this after a connection's first read, and call `unlock_files` before closing the connection. Raises Busy on a
+    timeout, and Unavailable if the files no longer exist.
     """
     until = time.monotonic() + PATIENCE_SECONDS
     while True:
@@ -170,7 +167,7 @@ def had_lost_locks() -> bool:
 
 
 def restore_locks() -> None:
-    """Recover from a loss of SQLite's file locks, if there was one. Call this before each read transaction."""
+    """Recover if SQLite has lost its file locks. Call this before each read transaction."""
     global _restore_count
     if has_lost_locks():
         # Wait for other threads' transactions to end, because SQLite reacquires its own locks only when no transaction
@@ -184,10 +181,9 @@ def restore_locks() -> None:
 
 
 def begin_read(reader: object) -> None:
-    """Record that a read transaction has started, so that it can detect if SQLite loses its file locks.
+    """Record that a read transaction has started. Call `restore_locks` first.
 
-    Lost locks are not restored until `end_read` is called, because that would hide the loss. Call `restore_locks`
-    before this function.
+    If SQLite loses its file locks during the read, they stay lost until `end_read`, so that the reader can notice.
     """
     # The data that is read is consistent unless `has_lost_locks` returns True when the read ends.
     _reads.add(reader)
@@ -209,7 +205,7 @@ def is_replaced(files: LockedFiles) -> bool:
 def remove_old_log(files: LockedFiles) -> None:
     """Delete the `-wal` and `-shm` files of a replaced database, so that SQLite does not apply them to the new file.
 
-    Run a checkpoint first, so that no commits are lost if the old database was only moved.
+    The caller must run a WAL checkpoint first: the old database may only have been moved, and still needs its commits.
     """
     with no_fork(), _guard, suppress(OSError):
         for descriptor in _open_files(files.wal)[files.wal][:1]:
@@ -238,7 +234,7 @@ def _probe(kind: int) -> bytes:
 
 
 def _lock_probe(shm: Identity) -> None:
-    """Lock an unused byte of a `-shm` file. If this lock later disappears, SQLite has lost its own locks too."""
+    """Set an extra lock on SQLite's `-shm` file. If it disappears, SQLite has lost its own file locks too."""
     # The file stays untracked if this process no longer has it open.
     _probes.pop(shm, None)
     for descriptor in _open_files(shm)[shm]:
@@ -276,10 +272,9 @@ def _is_open_to_write(descriptor: int) -> bool:
 
 
 def _lock(files: LockedFiles, kind: int, command: int = SET_LOCK) -> None:
-    """Set a lock on the database and `-shm` files, or remove it if `kind` is `F_UNLCK`.
+    """Lock or unlock the database and its `-shm` file, on every descriptor that this process has open for them.
 
-    This is done on every descriptor that this process has open for the files. Raises BlockingIOError if another process
-    holds a conflicting lock.
+    Raises BlockingIOError if another process holds a conflicting lock.
     """
     if not SUPPORTED:
         return
