@@ -58,7 +58,7 @@ class WholeBody:
 class Parameter:
     """A route argument that is built from one or more path or query parameters.
 
-    Its parsing function may be async, and can return ABSENT to leave the argument at its default.
+    `read` returns the argument's value, or ABSENT to use the default. It may be async.
     """
 
     descriptions: tuple[dict[str, Any], ...]
@@ -100,14 +100,13 @@ def checked_type(value: object, name: str, kind: type) -> Any:
 def checked_by(schema: Schema, check: Callable[[Any, str], Any]) -> Field:
     """Return a request field that is validated by calling `check(value, field_name)`.
 
-    The functions in `model.validation` have this signature. If validation depends on the caller's permissions, create a
-    `Field` directly instead, because `check` does not receive the request.
+    The functions in `model.validation` can be used as `check`.
     """
     return Field(schema, lambda value, name, _: check(value, name))
 
 
 def list_field(item: Field) -> Field:
-    """Return a request field for a list whose elements are each validated by the given field."""
+    """Declare a request field that holds a list. `item` describes and validates each element."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)
@@ -117,7 +116,7 @@ def list_field(item: Field) -> Field:
 
 
 def objects_field(schema: Schema, read_object: Callable[[dict[str, Any], Context], Any], count_max: int) -> Field:
-    """Return a request field for a limited number of JSON objects, each parsed by the given function."""
+    """Declare a request field that holds a list of up to `count_max` JSON objects. `read_object` parses each one."""
 
     def read(value: object, name: str, context: Context) -> list[Any]:
         items = checked_type(value, name, list)

@@ -27,7 +27,7 @@ OPTIONS: Final[dict[str, Schema]] = {
 def task_in_path(check_right: Callable[[Task, Access], None] | None = None) -> Parameter:
     """Declare a route argument that loads the task named in the URL path.
 
-    The token must be allowed to see the task. The route can supply a further permission check, which raises Problem.
+    The caller must be allowed to see the task. To require more, pass a `check_right` function that raises Problem.
     """
 
     async def read(identity: str, _: str, context: Context) -> Task:

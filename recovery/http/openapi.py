@@ -35,7 +35,7 @@ PROBLEM: Final = object_of(
 
 
 def document(attempts_max: int = ATTEMPTS_MAX) -> dict[str, Any]:
-    """Return the service's OpenAPI document, which includes its configured limit on attempts per task."""
+    """Return the service's OpenAPI document. `attempts_max` is the highest `max_attempts` that clients may set."""
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
         paths.setdefault(f"/v1{route.path}", {})[route.method.lower()] = _operation(route)

@@ -78,10 +78,9 @@ def check_names(names: Iterable[str], allowed: Container[str], kind: str = "fiel
 
 
 def checked_target(item: Any, access: Access, allowed: frozenset[str]) -> dict[str, Any]:
-    """Check that the token may send a JSON message to the queue in its `to` field. Return the message without `to`.
+    """Check that the caller may send this JSON message, and return its fields except `to`.
 
-    Raises Problem if the token may not, if a field is not in `allowed`, or if `reply_to` names someone other than the
-    sender.
+    Raises Problem for a forbidden queue, an unknown field, or a `reply_to` that names someone else.
     """
     if not isinstance(item, dict):
         raise Problem(422, "A message must be a JSON object.")
@@ -106,7 +105,7 @@ def envelope_of(item: Any, access: Access) -> Envelope:
 
 
 def message_of(item: Any, access: Access) -> Message:
-    """Parse the JSON of a message that a running task sends, such as a follow-up or a workflow's child task."""
+    """Parse a JSON message with which a running task starts another task."""
     rest = checked_target(item, access, FOLLOWING_FIELDS)
     return Message(item["to"], **{"payload": None, **rest})
 
@@ -135,8 +134,8 @@ def number_of(text: str, name: str) -> float:
 
 
 def owner_prefix(access: Access) -> str:
-    """Return the prefix, such as `http:alice/`, that the service adds to the names of workers that use this token.
+    """Return the prefix for this client's worker names, such as `http:alice/`.
 
-    The prefix shows whose worker claimed a task. Workers that connect directly to the database have none.
+    The service uses the prefix to tell which client has claimed a task.
     """
     return f"http:{access.name}/"

@@ -34,8 +34,8 @@ Answers: TypeAlias = Mapping[int, tuple[str, Schema | None]]
 class Route:
     """An API route under `/v1`, which validates a request's inputs and calls the route function.
 
-    By default, unknown query parameters and body fields are ignored. A client can have them refused instead, by sending
-    the protocol version header. With `is_strict=True`, unknown body fields are always refused.
+    Unknown query parameters and body fields are refused if the client sends the protocol version header, and ignored
+    otherwise. `is_strict=True` refuses unknown body fields from every client.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Coroutine versions of the single-transaction methods in `methods.py`, with the same signatures and docstrings."""
+"""Async versions of the queue methods in `methods.py`, with the same signatures and docstrings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Awaiting:
     """Base class for async wrappers, which call a synchronous object without blocking the event loop."""
 
     async def _with_sync(self, call: Callable[[Any], R]) -> R:
-        """Call a function with the underlying synchronous object as its argument, and return the result."""
+        """Return `call(wrapped)`, where `wrapped` is the synchronous object, such as a `Queue`."""
         raise NotImplementedError
 
 
@@ -36,7 +36,7 @@ def awaited(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Aw
 
 
 class AsyncMethods(Awaiting, FormerQuiet):
-    """Coroutine versions of the queue's single-transaction methods."""
+    """Async versions of the queue methods in `Methods`, such as `send` and `claim`."""
 
     send = awaited(Methods.send)
     send_all = awaited(Methods.send_all)

@@ -42,7 +42,7 @@ The limit stops many concurrent waits from using up the connections that other c
 
 
 class OpenArguments(SettingsArguments, total=False):
-    """The keyword arguments of `AsyncQueue.open()`: the settings, plus `lazy`, which connects only on first use."""
+    """The keyword arguments of `AsyncQueue.open()`."""
 
     lazy: bool
 
@@ -50,8 +50,7 @@ class OpenArguments(SettingsArguments, total=False):
 async def call_in(threads: ThreadPoolExecutor, call: Callable[[], R]) -> R:
     """Run a function in a thread pool, and return its result.
 
-    If the coroutine is cancelled while the function runs, it waits for the function to end before raising
-    CancelledError.
+    A thread cannot be interrupted, so once the function has started, cancellation waits for it to finish.
     """
     cancellations: list[BaseException] = []
     context = contextvars.copy_context()
@@ -82,7 +81,10 @@ class AsyncDatabase(Awaiting, Generic[D]):
     _engine: sa.Engine | AsyncEngine | None = None
 
     def __init__(self, engine: sa.Engine | AsyncEngine, **settings: Unpack[OpenArguments]) -> None:
-        """Use an existing engine. Given an AsyncEngine, this connects separately with the same URL and arguments."""
+        """Use an existing engine.
+
+        An AsyncEngine's connections are not shared: separate ones are opened with the same URL and arguments.
+        """
         inner: Any = getattr(engine, "sync_engine", engine)
         self._prepare(
             partial(self._sync_class if inner is engine else self._sync_class._for_async_engine, inner, **settings)

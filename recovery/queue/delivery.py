@@ -31,9 +31,9 @@ DRIVER_ERRORS: Final = frozenset({"DatabaseError", "InterfaceError"})
 
 
 class NotAccepted(RecoveryError):
-    """Raised when the receiver did not confirm a reply.
+    """Raised when a receiver does not confirm that it has accepted a reply.
 
-    `delay` is the number of seconds that the receiver asked the dispatcher to wait before its next request.
+    `delay` is how long the receiver wants the dispatcher to pause, in seconds.
     """
 
     def __init__(self, sentence: str, delay: Duration = 0.0) -> None:
@@ -83,7 +83,7 @@ class DeliveryAttempt:
             self.outcome = outcome_of_answer(answer, self._claimed)
 
     def settle(self, settle: Callable[..., str]) -> Dispatched:
-        """Store whether the delivery succeeded, and return the reply's new state. Pass `queue.settle` as `settle`."""
+        """Store the outcome of this attempt by calling `settle`, which is normally `Queue.settle`."""
         state = settle(self._claimed, **self.outcome.settled())
         return Dispatched(self._claimed.reply_id, state, self.outcome.duplicate)
 
@@ -96,9 +96,9 @@ class DeliveryAttempt:
 
 
 def check_receiver(receiver: Any, *, may_be_async: bool = False) -> bool:
-    """Validate a receiver, and return whether its `accept` method is a coroutine function.
+    """Check that a receiver has an `accept` method, and return whether that method is async.
 
-    Raises Misconfigured if the method is missing, or if it is async and the caller does not allow that.
+    An async method requires `may_be_async=True`. Raises Misconfigured if the receiver is unsuitable.
     """
     accept = getattr(receiver, "accept", None)
     if not callable(accept):
@@ -142,7 +142,7 @@ def printable_error(error: BaseException) -> str:
 
 
 def _with_causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and, recursively, its causes, its contexts and the members of exception groups."""
+    """Yield an exception and all exceptions that are chained to it or grouped inside it."""
     # All of them have to be checked for row data, because a wrapping exception often repeats its cause's message.
     seen: set[int] = set()
     waiting: list[BaseException | None] = [error]

@@ -49,8 +49,7 @@ class CallerCheck:
     def __call__(self, runner: Savepoints) -> None:
         """Validate a connection that was passed to `queue.on()`.
 
-        Logs a warning if it uses a different database than the queue. Raises SchemaMismatch if its tables need a
-        migration.
+        Logs a warning if the connection is not to the queue's database. Raises SchemaMismatch if a migration is needed.
         """
         if self._own.stand_in is not None:
             return

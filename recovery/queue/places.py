@@ -14,7 +14,7 @@ from recovery.storage.urls import without_secrets
 
 
 def engine_in_use(transactions: Transactions) -> sa.Engine:
-    """Return a queue's engine, or the test engine while `testing.redirect` is active for the queue."""
+    """Return the engine that a queue is using now. In tests, `testing.redirect` may have replaced the original."""
     return (transactions.stand_in or transactions).engine
 
 
@@ -35,10 +35,7 @@ def _database_address(url: sa.URL) -> tuple[object, ...]:
 
 
 def default_schemas(first: Transactions, second: Transactions) -> set[str | None]:
-    """Check whether two queues share a database, and if so, return the names of their default schemas.
-
-    The set is empty for different databases, has one item if both use the same schema, and otherwise has two.
-    """
+    """Return the default schema names of two queues, or an empty set if the queues are in different databases."""
     # Connect to both queues, because different URLs can refer to the same database.
     backend = backend_of(first.engine)
     if backend is not backend_of(second.engine):

@@ -49,8 +49,8 @@ POLL_SECONDS: Final = (0.05, 0.5)
 class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     """A task queue whose messages, tasks and replies are stored in one database.
 
-    Each method call commits its own changes, so they are durable when it returns. Threads that call `send`, `receive`
-    or `finish` concurrently share a COMMIT.
+    Each method commits its changes before it returns, so they are durable. Concurrent calls to `send`, `receive` or
+    `finish` from several threads are committed together.
     """
 
     # ABCMeta lets `RemoteQueue` register itself as a virtual subclass.
@@ -142,8 +142,8 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     ) -> Dispatched | None:
         """Deliver one reply: claim it, call `receiver.accept(reply_id, payload)`, and store the outcome.
 
-        `recipients` restricts delivery to replies for these names. It defaults to the name in the queue's `principal`
-        setting, or to all recipients if that is not set. Returns None if no reply is waiting.
+        Returns None if no reply is waiting. Only replies addressed to `recipients` are considered. The default is the
+        queue's principal, or everyone if the queue has no principal.
 
         An error from the receiver is stored, not raised. Raises Fenced if the lease expires before the receiver
         returns. The reply is then delivered again.
@@ -159,8 +159,8 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
     def purge(self, report: Callable[[int], object] = lambda _: None) -> int:
         """Delete tasks that ended over `retention_seconds` ago (30 days by default), and return how many.
 
-        Everything that belongs to a task is deleted with it. A retried task is kept as long as any of its retries is
-        kept. The receipts by which a `Receiver` detects duplicate replies are kept for twice the retention period.
+        Everything that belongs to a task is deleted with it. A retried task is not deleted before its retries. A
+        `Receiver` needs its receipts to detect duplicate replies, so receipts are kept for twice the retention period.
 
         The purge runs in batches, so other connections can write in between. The `report` callback receives the number
         of tasks deleted so far.
@@ -179,10 +179,13 @@ class Queue(Database, Methods, HasSession, metaclass=ABCMeta):
         self._transactions.write(lambda connection: maintenance.restored(connection, self.settings), by_index=False)
 
     def reconcile(self) -> Reconciled:
-        """Update all tasks and replies whose lease has expired or whose deadline has passed, one transaction each.
+        """Handle expired leases and missed deadlines now, for example by returning a dead worker's task to its queue.
 
-        Workers and dispatchers do the same before each claim. This method also cancels child tasks whose workflow has
-        ended, and wakes workflows that have no child task left to wait for (clause 11.9).
+        Each affected task or reply is updated in its own transaction. Workers and dispatchers make these updates
+        automatically before each claim.
+
+        This method also cancels child tasks whose workflow has ended, and wakes workflows that have no child task left
+        to wait for (clause 11.9 of the contract).
         """
         unsettled: list[Unsettled] = []
         tasks = self._update_overdue(ClaimRepository, unsettled)
@@ -216,9 +219,9 @@ def database_runtime(queue: Queue) -> DatabaseRuntime:
 
 
 class PrincipalMethods(Methods):
-    """The queue's methods, acting on behalf of a client that the service has authenticated.
+    """The queue's methods, acting on behalf of an authenticated HTTP client.
 
-    That client is the sender of all messages. It has operator rights only if `operates` is true.
+    Messages are sent under the client's name. With `operates=True`, the client may also manage other senders' tasks.
     """
 
     def __init__(self, queue: Queue, principal: str, *, operates: bool = False) -> None:

@@ -49,8 +49,8 @@ class Receiver(Database, FormerRun):
     def seen(self, reply_id: str) -> bool:
         """Return whether this receiver has already accepted a reply.
 
-        A reply that the queue has given up delivering (state `dead`) may still have arrived, so check this before you
-        send it again with `replay`.
+        Check this before you redeliver a reply with `Queue.replay`. The reply may have arrived even though the queue
+        gave up on it and marked it `dead`.
         """
         return self._receipts.seen(reply_id)
 

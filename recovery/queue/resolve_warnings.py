@@ -10,7 +10,10 @@ from recovery.queue.queue import Queue
 
 
 def warnings_of_result(queue: Queue, story: Explanation) -> list[str]:
-    """Return warnings about manually giving a failed task a result, for example that workflow steps will be skipped."""
+    """Return the warnings to show before a person enters a failed task's result by hand.
+
+    For example, giving a workflow a result skips its remaining steps.
+    """
     task = story.task
     if task.reason is None or task.retried_as:
         return []

@@ -44,10 +44,9 @@ def lists_retried(wanted: TaskFilter) -> bool:
 
 
 def to_retry(queue: Queue, wanted: TaskFilter, after: Task | None = None, *, newest: bool = True) -> Iterator[Task]:
-    """Yield the tasks that match a filter, for a bulk retry or close.
+    """Yield the matching tasks for a bulk `retry` or `resolve`, except those already retried or resolved.
 
-    Tasks that are already retried or closed are skipped. Child tasks are skipped too, because they are retried with
-    their workflow.
+    Child tasks are left out, because they are retried with their workflow.
     """
     tasks = found(queue, wanted, after, newest=newest)
     return (task for task in tasks if task.caller is None and task.resolved_at is None)

@@ -30,10 +30,10 @@ Code that runs in the queue's thread pool checks it in order to end a long wait 
 
 
 class Watches:
-    """Lets callers subscribe to database changes, such as new tasks, with a callback that runs in a background thread.
+    """Notifies subscribers of database changes, such as a new task.
 
-    The callback may run when nothing has changed, and may run late after an outage. It never runs if the queue uses a
-    test clock.
+    Callbacks run in a background thread. Treat them as hints: they can be spurious, or late after an outage. With a
+    test clock, they never run.
     """
 
     def __init__(self, transactions: Transactions, settings: Settings) -> None:
@@ -50,8 +50,8 @@ class Watches:
     ) -> Watching:
         """Return a context manager that calls `wake` when one of these queues has a claimable task.
 
-        `competes=True` is for callers that wait for a single task, such as long-polling HTTP requests. Only one of them
-        can get a new task, so only a few of them are woken.
+        Pass `competes=True` if many callers are waiting to claim one task each. A new task then wakes only a few of
+        those callers.
         """
         watch = partial(self._watch, look=self._of_queues, wake=wake, is_eager=True, competes=competes, delay=delay)
         return self._watching([watch(topics.of_queue(name), key=name) for name in queues])

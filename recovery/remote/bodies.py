@@ -22,7 +22,7 @@ def claim_body(claim: Claim) -> dict[str, Any]:
 
 
 def message_body(message: NewMessage) -> dict[str, Any]:
-    """Serialize a message that is sent on its own, rather than as part of finishing a task."""
+    """Serialize a message for `send`, including its message id."""
     body = following_body(message) | {"message_id": message.message_id, "hops": message.hops}
     if message.keep is not None and message.has_generated_id:
         body["has_generated_id"] = True
@@ -30,7 +30,7 @@ def message_body(message: NewMessage) -> dict[str, Any]:
 
 
 def following_body(message: NewMessage) -> dict[str, Any]:
-    """Serialize a message that a task sends, either with `then=` when it finishes or as a workflow's child task."""
+    """Serialize a message that a task sends, such as one in `finish(then=...)` or a workflow's `task.call()`."""
     # Omit defaults, so that an older service accepts any message that uses no newer option.
     body = message.changed_options()
     if message.carried is not None:
@@ -67,12 +67,12 @@ def update_body(update: Update) -> dict[str, Any]:
 
 
 def cost_body(cost: RunCost) -> dict[str, Any]:
-    """Serialize a cost that a task has reported, leaving out the amount if it is unknown."""
+    """Serialize a task's report of how much it has spent, in US dollars. An unknown amount is left out."""
     return {"claim": claim_body(cost.claim), "run": cost.run} | ({} if cost.usd is None else {"usd": cost.usd})
 
 
 def identity_body(step: NewStep) -> dict[str, Any]:
-    """Serialize the fields that identify a workflow step when it is replayed, such as its name."""
+    """Serialize the fields that identify a workflow step, so that it is recognized when the handler runs again."""
     identity = {"step_name": step.name, "arguments": step.arguments, "is_cleanup": step.is_cleanup or None}
     return {name: value for name, value in identity.items() if value is not None}
 
@@ -94,7 +94,7 @@ def _step_body(step: NewStep) -> dict[str, Any]:
 
 
 def _expiry_body(call: NewMessage) -> dict[str, Any]:
-    """Return `{"expires_in": ...}` for the request that creates a child task, or `{}` if it has a deadline instead."""
+    """Serialize a child task's `expires_in` option. Return `{}` if the task has a fixed deadline instead."""
     # The field is sent even if it has the default value of 7 days. Without it, the child task would inherit its
     # workflow's deadline.
     return {"expires_in": call.expires_in} if call.deadline is None else {}

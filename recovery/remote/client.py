@@ -234,10 +234,9 @@ def _error(refusal: Refused, task_id: str, claim: Claim | None) -> errors.Recove
 
 
 def with_token(url: sa.URL) -> sa.URL:
-    """Add the service token from the environment to a URL, so that another process can connect with the URL alone.
+    """Add the token from the environment to a service URL, so that another process needs only the URL to connect.
 
-    If the token is in a file, the file's path is added instead. A URL that already contains a token or such a path is
-    returned unchanged.
+    For a token file, the path is added instead of the token. Credentials that are already in the URL are kept.
     """
     if url.password or FILE_OPTION in url.query:
         return url
@@ -247,7 +246,7 @@ def with_token(url: sa.URL) -> sa.URL:
 
 
 def read_token(url: sa.URL) -> str:
-    """Return the token from a URL's password, or from the token file that the URL names.
+    """Return the token for a service URL. The URL holds either the token, as its password, or a token file's path.
 
     The file is read on every call. Raises Misconfigured if the token is missing or malformed.
     """

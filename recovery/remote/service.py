@@ -77,7 +77,7 @@ class RemoteService:
         return self.call("POST", f"/claims/{verb}", body, claim=claim, repeatable=repeatable)
 
     def check_actor(self, by: Actor) -> None:
-        """Raise Unauthorized if the caller tries to act under a name other than that of the token's owner."""
+        """Raise Unauthorized if `by` names someone other than the token's owner."""
         name = by.principal if isinstance(by, AuthContext) else by
         if name not in (None, self.settings.principal):
             raise Unauthorized(
@@ -87,7 +87,7 @@ class RemoteService:
     def supports(self, protocol: int) -> bool:
         """Return whether the service supports this protocol version.
 
-        If the cached version is too low, it is fetched again, because the service may have been upgraded.
+        Before returning False, this asks the service again, in case it has been upgraded.
         """
         if self.protocol < protocol:
             self.protocol = self.call("GET", "/token").get("protocol", 1)

@@ -104,5 +104,5 @@ def show_retry_warnings(
 def resolve(
     context: Context, task: VisibleTask, why: Why = None, result: Annotated[Any, RESULT] = NO_RESULT
 ) -> Response:
-    """Give a result to a task that ended without one, or mark it as dealt with. Requires an operator's token."""
+    """Set the result of an unsuccessful task by hand, or mark the task as dealt with. Requires an operator's token."""
     return JsonResponse(asdict(context.queue.resolve(task.task_id, result, by=actor(context.access), why=why)))

@@ -1,4 +1,4 @@
-"""The route that returns a task's log, and the field in which a worker reports new log output."""
+"""Task logs in the API: workers report output, and clients read it."""
 
 from __future__ import annotations
 

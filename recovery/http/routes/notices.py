@@ -28,7 +28,7 @@ routes: Final = Routes()
 
 
 def _read_people(value: object, name: str, context: Context) -> tuple[str, ...]:
-    """Validate a list of people's names, and check that the token may notify them of the questions they were asked."""
+    """Validate a list of people's names, and check that the caller may deliver their notifications."""
     people = checked_names(value, name)
     access = context.access
     # Claiming a notice can stop it from reaching its recipient, so only an operator may name other people.
@@ -71,7 +71,7 @@ def claim_notice(
 
 
 def _visible_part(notice: Delivery, context: Context) -> Delivery:
-    """Return a notification about a question, with its title removed if the token may not see that title."""
+    """Return a notification, hiding the task title in it if the caller may not see that title."""
     body = json.loads(notice.payload)
     # The title is that of the request, which is the top-level task that led to the question.
     request = None if body["title"] is None else context.queue.task(body["root"])
@@ -105,5 +105,5 @@ def settle_notice(
 
 @routes.add("GET", "/notices/{person}", {200: ("Whether such a question exists.", object_of({"has_open": BOOLEAN}))})
 def has_open_notices(context: Context, person: Annotated[tuple[str, ...], PERSON]) -> Response:
-    """Check whether a person has an open question of which they have not been notified yet."""
+    """Check whether a person still needs to be notified of an open question."""
     return JsonResponse({"has_open": context.queue.runtime.has_open_notices(person)})

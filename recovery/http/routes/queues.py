@@ -51,9 +51,9 @@ ENDED: Final = flag_in_query("ended", "true: also count ended tasks, which can t
 
 
 def worked_queues(*, or_operator: bool = False) -> Parameter:
-    """Declare a route argument that lists the queue in the URL path, plus any more that are given as `?also=NAME`.
+    """Declare a route argument that lists the queues in the URL: `/queues/a/claimable?also=b` gives `["a", "b"]`.
 
-    The token must be allowed to work on all of them. With `or_operator=True`, any operator's token is accepted too.
+    The token must be allowed to work on all of them. `or_operator=True` exempts operators from this check.
     """
 
     def read(context: Context) -> list[str]:

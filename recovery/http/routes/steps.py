@@ -122,7 +122,7 @@ WAITING_STEP: Final = routes.named("Step", fields_schema({**HEAD, **KINDS_FIELDS
 
 
 def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
-    """Parse a worker's JSON description of what its workflow will wait for, such as a child task or a delay.
+    """Parse a workflow step that makes the workflow wait, such as `task.call()` or `task.sleep()`.
 
     This may read the database, to check the token's permissions.
     """
@@ -140,7 +140,7 @@ def read_waiting_step(item: object, claim: Claim, context: Context) -> NewStep:
 
 
 def _kept_step(values: dict[str, Any], claim: Claim, context: Context) -> NewStep:
-    """Build a workflow step that refers to a step stored before the task was retried, so that the retry reuses it."""
+    """Build a step for a retried workflow that reuses a step from the earlier run."""
     with suppress(Fenced):  # The exchange reports a lost claim for this update, without failing the others.
         # A kept call that is not done is sent again, so the token needs the same right as for a new call.
         for call in context.queue.runtime.steps(claim, values["kept"]):
@@ -211,7 +211,7 @@ def list_steps(
     claim: WorkedClaim,
     step: Annotated[int | None, EXISTING_STEP.described("Only this step, with all its values.")] = None,
 ) -> Response:
-    """Return a claimed workflow's stored steps, such as calls and sleeps. `POST /v1/exchanges` adds steps that wait."""
+    """List a claimed workflow's stored steps. To add one that waits (a call or sleep), use `POST /v1/exchanges`."""
     return JsonResponse([asdict(item) for item in context.queue.runtime.steps(claim, step)])
 
 
@@ -222,7 +222,7 @@ REFUSAL: Final = {"type": "object", "properties": {"refusal": {"type": ["string"
 def begin_once(
     context: Context, claim: WorkedClaim, number: Annotated[int, NEXT_STEP], name: Annotated[str, NAME]
 ) -> Response:
-    """Record that `task.once()` is starting its function, so a retry can warn that it may have run. Safe to repeat."""
+    """Mark a `task.once()` function as started, so that users are warned before running it again. Safe to repeat."""
     return JsonResponse(
         {"refusal": context.queue.runtime.begin_once(claim, NewStep(number, StepKind.ONCE, function=name))}
     )
@@ -256,7 +256,7 @@ def decide_approval(
     person: Annotated[str, PERSON.described("The person who must approve the task.")],
     valid_seconds: Annotated[float | None, VALID_SECONDS.described("How long an approval is valid.")] = None,
 ) -> Response:
-    """Return the approval that lets a claimed task run. If there is none, ask the approver and suspend the task."""
+    """Return a person's approval to run a claimed task. If there is none yet, ask them and suspend the task."""
     if person == context.access.name:
         raise Problem(
             422, "Nobody may answer their own question. Give the worker a token with a different name.", "person"

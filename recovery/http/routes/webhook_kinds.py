@@ -64,7 +64,7 @@ class Incoming(ABC):
         self._bytes_max = bytes_max
 
     def looks_like_delivery(self) -> bool:
-        """Return whether the request appears to come from a webhook sender. Only then is a bad signature logged."""
+        """Return whether this looks like a webhook request rather than stray traffic, which is not worth logging."""
         return bool(self.delivery_id)
 
     def handshake(self) -> Response | None:
@@ -75,13 +75,12 @@ class Incoming(ABC):
     async def signed_body(self) -> bytes:
         """Verify the signature, and return the raw body. Raises Problem if the signature is invalid.
 
-        To save memory, an oversized body is cut off one byte past the size limit. `event` can then still detect and
-        refuse it.
+        To save memory, an oversized body is truncated. It stays one byte over the limit, so `event()` still refuses it.
         """
 
     @abstractmethod
     def event(self, data: bytes) -> Event | Response:
-        """Parse the body into the event to store, or return a response if there is nothing to store.
+        """Parse the body, and return the event to store. For an ignored event, return an HTTP response instead.
 
         Raises Problem or InvalidEnvelope if the body is refused.
         """
@@ -110,7 +109,7 @@ class Incoming(ABC):
     def _wrong_signature(self, sentence: str) -> Problem:
         """Return the 401 error for an invalid signature.
 
-        If the request has the signature header of a different kind of webhook, the error reports that instead.
+        The error points out a mix-up of providers, such as a Stripe signature sent to a GitHub webhook.
         """
         kinds = [name for name, kind in KINDS.items() if any(map(self._request.headers.get, kind.signature_headers))]
         if kinds and self.webhook.kind not in kinds:
@@ -123,8 +122,7 @@ class Incoming(ABC):
 class FromGitHub(Incoming):
     """A webhook request from GitHub.
 
-    GitHub signs only the body, so the headers could be forged. This class therefore uses the body to detect duplicates,
-    and to tell JSON from form encoding.
+    GitHub signs only the body, so the headers are not trusted for detecting duplicates or the content type.
     """
 
     id_header = "X-GitHub-Delivery"
@@ -162,7 +160,7 @@ class FromGitHub(Incoming):
 
 
 class FromStandard(Incoming):
-    """A request that follows the Standard Webhooks specification. This includes MCP Events, which build on it."""
+    """A webhook request that follows the Standard Webhooks specification, as Model Context Protocol events do."""
 
     id_header = "webhook-id"
     signature_headers = ("webhook-signature", "svix-signature")

@@ -26,14 +26,14 @@ UNCONFIRMED: Final = "The webhook %r refused the delivery %.130r without confirm
 
 
 class Refusal(NamedTuple):
-    """The reason why a delivery with a valid signature was not stored."""
+    """The reason why a correctly signed webhook request was refused."""
 
     problem: Problem
     may_be_replay: bool
 
 
 class WebhookApi:
-    """The webhook endpoint. It stores deliveries with a valid signature, or records why they were refused."""
+    """The webhook endpoint. It stores correctly signed requests, or records why they were refused."""
 
     def __init__(self, service: Service) -> None:
         self._call = service.call
@@ -114,7 +114,7 @@ class WebhookApi:
         return JsonResponse({"task": ack.task_id, "duplicate": ack.duplicate}, 200 if ack.duplicate else 202)
 
     async def _record_refusal(self, name: str, delivery_id: str, refusal: Refusal) -> None:
-        """Record that a delivery was refused. If the database is unavailable, keep trying in the background."""
+        """Record that a webhook request was refused. If the database is down, keep trying in the background."""
         if refusal.problem.status != 503 and await self._record(name, delivery_id, refusal):
             return
         logger.warning("The webhook %r refused the delivery %.130r: %s", name, delivery_id, refusal.problem.detail)
@@ -147,7 +147,7 @@ class WebhookApi:
 
 
 def _creates_no_task(incoming: Incoming, data: bytes) -> bool:
-    """Return whether a webhook request would be answered without creating a task, as an ignored event is."""
+    """Return whether a webhook request has nothing to store, for example because its event type is ignored."""
     try:
         return isinstance(incoming.event(data), Response)
     except (Problem, InvalidEnvelope, RecursionError):

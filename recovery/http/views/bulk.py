@@ -96,10 +96,7 @@ async def act(site: Site, request: Request, access: Access) -> Response:
 
 
 async def _change(site: Site, action: str, task_ids: list[str], fields: dict[str, Any], access: Access) -> None:
-    """Retry, cancel or close a batch of tasks. Closing marks an unsuccessful task as needing no more attention.
-
-    The progress is recorded in `fields`, the form fields that are submitted with the next batch.
-    """
+    """Apply a bulk action to one batch of tasks, and update the progress counters in `fields`."""
     call = site.service.call
     queue = site.service.queue
     by = actor(access)

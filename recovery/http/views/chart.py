@@ -24,7 +24,7 @@ CACHE_SECONDS_MAX: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Chart:
-    """The data for the overview page's activity chart, including the y-axis maximum of each of its two plots."""
+    """The data for the activity chart on the overview page. `tasks_top` and `wait_top` are the y-axis maximums."""
 
     period: str
     activity: Activity

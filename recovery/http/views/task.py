@@ -25,7 +25,7 @@ CHAIN_MAX: Final = 1_000
 
 
 async def show(site: Site, request: Request, access: Access) -> Response:
-    """Show a task's detail page, with its history and the tree of all tasks that share its top-level task."""
+    """Show a task's detail page, with its history and a tree of related tasks."""
     service = site.service
     story = await service.explain(await service.find_visible(request.path_params["task"], access), access)
     task = story.task
@@ -65,7 +65,7 @@ def can_retry(task: Task, access: Access) -> bool:
 
 
 def can_resolve(task: Task) -> bool:
-    """Return whether a task's page should let an operator enter its result by hand, or close it without one."""
+    """Return whether to offer the form with which an operator sets a task's result or marks the task as dealt with."""
     # For a workflow's child task, `Queue.resolve` may still refuse.
     return task.reason is not None and not (task.retried_as or task.is_question)
 

@@ -23,7 +23,7 @@ LINK: Final = Markup('<a href="{0}" dir="ltr" target="_blank" rel="noopener nore
 
 
 def list_of(concern: Concern) -> str | None:
-    """Return the URL that lists the tasks behind a problem on the overview page, or None if there is no such list."""
+    """Return a link to the tasks that a problem affects, or None if they cannot be listed."""
     if concern.kind in TASK_BAD_ENDS:
         return f"/tasks?state={concern.kind}&ended_since={BAD_END_HOURS}h"
     if concern.queue is not None:
@@ -33,7 +33,7 @@ def list_of(concern: Concern) -> str | None:
 
 
 def filter_of(group: FailureGroup, state: str) -> str:
-    """Return the query string that lists a group of tasks that failed with the same cause."""
+    """Return the query string that filters the task list to one group of similar failures."""
     since = None if state == RETRYING else f"{BAD_END_HOURS}h"
     criteria = {"state": state, "ended_since": since, "function": group.function, "queue": group.queue}
     return urlencode({name: value for name, value in criteria.items() if value} | {"cause": group.cause})
@@ -42,7 +42,7 @@ def filter_of(group: FailureGroup, state: str) -> str:
 def printable(value: object) -> object:
     """Escape the unprintable characters in a template value.
 
-    Markup is returned unchanged, because the values that it was built from have already been escaped.
+    HTML that is marked as safe (`Markup`) has already been escaped, and is returned unchanged.
     """
     return escape_multiline(value) if isinstance(value, str) and not hasattr(value, "__html__") else value
 
@@ -65,7 +65,7 @@ def _without_punctuation(address: str) -> str:
 
 
 def is_long(question: Task) -> bool:
-    """Return whether a question that a task asks a person is too long to show in full on the overview page."""
+    """Return whether a question is too long to show in full on the overview page."""
     text = question.payload["question"]
     choices = question.payload["choices"]
     return len(text) + sum(map(len, choices)) > 400 or text.count("\n") > 5 or len(choices) > 6
@@ -78,7 +78,10 @@ def at(seconds: float) -> str:
 
 
 def prose_and_json(value: Any, key: str) -> tuple[str, str]:
-    """Split a payload or result for display into its main text, such as a prompt, and the other fields as JSON."""
+    """Split a payload or result into readable text and JSON, for display.
+
+    With `key="prompt"`, for example, the text is the prompt and the JSON holds all other fields.
+    """
     prose = ""
     value = masked(value)
     if isinstance(value, str) and value:

@@ -15,7 +15,7 @@ BAR_PERCENT_MIN: Final = 0.8
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """One task's row in the timeline that shows a top-level task and its descendants.
+    """One task's row in the timeline of a workflow.
 
     The row has two bars: `life` spans the task's whole lifetime, and `work` spans its last attempt. Each bar is a
     (start, width) pair, in percent of the time axis.
