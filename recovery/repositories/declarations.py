@@ -1,11 +1,10 @@
 """Stores the schedules that task functions declare with `cron=` (clause 13.9).
 
-During a rolling deploy, old and new workers may declare different schedules. Nothing shows which code is newer, so each
-worker keeps writing back its own version. If a schedule is due, its task is sent before the schedule is changed.
+During a rolling deploy, old and new workers may declare different schedules. They cannot tell whose code is newer, so
+they keep overwriting, deleting and recreating each other's schedules. Two rules make this harmless.
 
-A schedule may therefore be deleted and then created again. So that it does not forget whether it is paused and which
-task it last sent, both facts are copied to the table `schedule_states`. The copy is safe from workers of earlier
-releases, which do not use that table.
+First, a schedule that is due sends its task before it is changed. Second, a schedule's state, such as whether it is
+paused, is backed up in the table `schedule_states`. Earlier releases never touch that table.
 """
 
 from __future__ import annotations
@@ -94,7 +93,7 @@ class DeclarationRepository(Repository):
         return DeclarationSnapshot(self._schedules.now(), rows, {state.name: state for state in states})
 
     def renew(self, names: Sequence[str]) -> None:
-        """Record that a running worker still has these `cron=` schedules in its code, so that they count as in use."""
+        """Mark these `cron=` schedules as still in use by a running worker."""
         table = self.tables.schedules
         declared = sa.select(table.c.name).where(table.c.name.in_(names), table.c.declared_at.is_not(None))
         # Skip locked schedules, because another transaction is declaring or firing them.
@@ -104,8 +103,8 @@ class DeclarationRepository(Repository):
     def declare(self, declaration: Declaration, own_names: Collection[str], since: float | None) -> None:
         """Store a schedule that a task function declares with `cron=`.
 
-        If the schedule was deleted or renamed, its earlier state is carried over. Copies under its former names are
-        deleted.
+        A recreated or renamed schedule keeps its state: for example, it stays paused. Renaming deletes the old
+        schedule.
         """
         definition, former_names = declaration
         name = definition["name"]
@@ -150,7 +149,7 @@ class DeclarationRepository(Repository):
         return row
 
     def retire_unless_live(self, name: str) -> None:
-        """Delete a schedule and save its state, unless a worker declared the schedule recently."""
+        """Delete a schedule if no worker has declared it recently. Its state is saved in case it is declared again."""
         if not is_live(self._schedules.lock(name), self._schedules.now()):
             self.retire(name)
 
@@ -177,9 +176,9 @@ class DeclarationRepository(Repository):
 
 
 def _merge_states(first: Mapping[str, Any], second: Mapping[str, Any]) -> dict[str, Any]:
-    """Combine two records of a schedule's state, such as those saved under its old and its new name.
+    """Merge two saved states of a schedule, for example from before and after a rename.
 
-    The result has the more recent of the two last runs, and is paused if either record is paused.
+    The result keeps the most recent run, and is paused if either state is paused.
     """
     later = max(first, second, key=lambda kept: (kept["last_at"] is not None, kept["last_at"] or 0))
     return {**later, "paused": first["paused"] or second["paused"]}

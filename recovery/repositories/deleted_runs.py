@@ -24,7 +24,7 @@ LONG_SECONDS: Final = 360
 
 
 class DeletedTask(Protocol):
-    """The fields of a task that are summarized in statistics when the `keep` option deletes the task."""
+    """The fields that the statistics need from a task that is being deleted."""
 
     number: int
     queue: str
@@ -87,14 +87,11 @@ class DeletedRunRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).where(journal.c.ended_at < at).values(ended_at=at))
 
     def deleted_until(self) -> dict[str, float]:
-        """For each queue, return the latest end time among the tasks deleted because of the `keep` option."""
+        """Return when a task last ended in each queue, counting only tasks that were deleted early."""
         return self._timestamps(DELETED_EARLY)
 
     def delivered_at(self) -> dict[str, float]:
-        """For each recipient, return roughly when it last received a reply.
-
-        This covers only the replies that have since been deleted because of the `keep` option.
-        """
+        """Return roughly when each recipient last received a reply, counting only tasks that were deleted early."""
         return self._timestamps(DELIVERED_TO)
 
     def _timestamps(self, prefix: str) -> dict[str, float]:
@@ -105,11 +102,7 @@ class DeletedRunRepository(Repository):
         return {subject.removeprefix(prefix): at for subject, at in rows}
 
     def minutes(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return per-minute run counts and durations for the tasks that the `keep` option has deleted.
-
-        There is one row for each queue, task function and minute in which such tasks started. It has the columns
-        `queue`, `function`, `minute_at`, `run_count`, `median_seconds` and `longest_seconds`.
-        """
+        """Return how many deleted tasks started in each minute, and how long they ran, by queue and task function."""
         table = self.tables.deleted_runs
         key = (table.c.queue, table.c.minute_at, table.c.function)
         rows = sa.select(

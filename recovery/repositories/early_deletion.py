@@ -64,9 +64,9 @@ class EarlyDeletionRow(NumberedRow):
         return self.state == states.DONE or bool(self.keep and self.is_replaced)
 
     def is_part_of_caller(self) -> bool:
-        """Return whether the task represents a workflow's question or its wait for an event.
+        """Return whether this task only stands for a workflow step: asking a question, or waiting for an event.
 
-        These tasks are deleted together with their workflow.
+        Such a task is deleted together with its workflow.
         """
         return self.max_attempts == QUESTION_ATTEMPTS and self.caller is not None
 
@@ -123,17 +123,14 @@ class EarlyDeletionRepository(Repository):
         self._update(numbers, is_replaced=True)
 
     def has_due(self) -> bool:
-        """Return whether it is time to check any task for deletion under its `keep` option.
-
-        The check itself is done by `find_due()`, and may find that the task cannot be deleted yet.
-        """
+        """Return whether `find_due()` has any tasks to check. True does not guarantee that one can be deleted."""
         return bool(self.execute(sa.select(sa.func.min(self.tables.deletions.c.check_at) <= NOW)).scalar())
 
     def find_due(self, after: Position) -> DeletableBatch:
-        """Return the next batch of tasks that can be deleted now because of their `keep` option.
+        """Return the next batch of tasks whose `keep` period has expired, for the caller to delete.
 
-        The caller must delete them. Tasks that are not ready yet are scheduled for a later check. Tasks that will never
-        qualify are not checked again.
+        Tasks that cannot be deleted yet are scheduled for another check. Tasks that `keep` never deletes, such as
+        failed ones, are not checked again.
         """
         now = float(self.execute(sa.select(NOW)).scalar_one())
         page = [Position(*row) for row in self.execute(_lock_due(self.tables), until=now, **after._asdict())]
@@ -172,9 +169,9 @@ class EarlyDeletionRepository(Repository):
         return DeletableBatch(list(deletable.values()), page[-1] if is_full else None)
 
     def held_by_reply(self) -> tuple[str, str] | None:
-        """Find a task that the `keep` option should have deleted long ago, but whose reply is still undelivered.
+        """Find a task that is long overdue for deletion because its reply has not been delivered.
 
-        Return the task's queue and the reply's recipient, or None if no task is found.
+        Only tasks with the `keep` option are checked. Return `(queue, recipient)`, or None if there is no such task.
         """
         tasks = self.tables.tasks
         outbox = self.tables.outbox
@@ -208,9 +205,9 @@ class EarlyDeletionRepository(Repository):
         return page
 
     def _lock_requests(self, rows: Sequence[EarlyDeletionRow]) -> dict[int, list[EarlyDeletionRow]]:
-        """Lock and return the whole chain (root task and descendants) of each given task, keyed by root number.
+        """Lock and return the task trees that contain these tasks, keyed by the root task's number.
 
-        A chain is omitted if any of its tasks is still open or cannot be locked.
+        A tree is left out if any task in it is still open or cannot be locked.
         """
         roots = sorted({row.root or row.number for row in rows})
         ended = [request for request in self._read_requests(roots) if all(row.ended_at is not None for row in request)]

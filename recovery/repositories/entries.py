@@ -1,8 +1,7 @@
 """Reads and writes the journal, the table that holds the history of tasks and replies.
 
-The row of a task or reply stores only its latest claim, so earlier attempts are recorded as journal entries. The
-journal also records who cancelled or retried a task, and who replayed a reply. The module `journal` combines the row
-and its entries into a full history.
+The row of a task or reply describes only its latest attempt, so the journal records the earlier ones. It also records
+actions, such as who cancelled a task. The module `journal` builds the full history from these entries.
 """
 
 from __future__ import annotations
@@ -133,9 +132,9 @@ class JournalEntryRepository(Repository):
         ended_at: float | None = None,
         kind: Kind = Kind.FAILED,
     ) -> None:
-        """Write a journal entry for each given task or reply, recording that its latest attempt ended.
+        """Record in the journal that an attempt has ended for each of these tasks or replies.
 
-        Pass the rows as they were read before the attempt ended.
+        `rows` must have been read before the attempts ended.
         """
         self.add_each(subject, [(row, reason, kind) for row in rows], ended_at=ended_at)
 
@@ -175,9 +174,9 @@ class JournalEntryRepository(Repository):
         self.insert(self.tables.journal, entries)
 
     def add_failure_details(self, details: Sequence[tuple[TaskRow, str, str]]) -> None:
-        """Store the traceback or failure cause of each given task's latest attempt in the journal.
+        """Store tracebacks and failure causes in the journal, under each task's latest attempt.
 
-        A traceback or cause that is already stored is not overwritten.
+        Existing entries are not overwritten.
         """
         entries = [
             {"number": row.number, "subject": subject, "fence": row.fence - row.resumes, "attempt": row.attempts}
@@ -189,7 +188,7 @@ class JournalEntryRepository(Repository):
             self.backend.insert(self.connection, insert, entries)
 
     def reset_chain_limits(self, retries: Iterable[StoredTaskRow]) -> None:
-        """Give retried tasks a fresh allowance of descendants under the `chain_tasks_max` limit."""
+        """Let retried tasks create child tasks again, by restarting the count for the `chain_tasks_max` limit."""
         unused = {"attempt": 0, "owner": "", "reason": ""}
         entries = [
             {"number": row.root, "subject": BUDGET, "fence": row.number, "claimed_at": row.now, "ended_at": row.now}
@@ -200,17 +199,14 @@ class JournalEntryRepository(Repository):
     def was_upgraded_within(self, seconds: float) -> bool:
         """Return whether the database was upgraded from this library's first release in the last `seconds` seconds.
 
-        Rows from that release count as created at the upgrade. If this returns True, no row is older than `seconds`.
+        For data from that release, the retention period starts at the upgrade.
         """
         journal = self.tables.journal
         upgrade = (journal.c.number == 0, journal.c.subject == UPGRADE, journal.c.ended_at > NOW_ONCE - seconds)
         return bool(self.execute(sa.select(sa.exists().where(*upgrade))).scalar())
 
     def last_restore(self) -> int | None:
-        """Return a number that identifies the latest restore from a backup, or None if the database was never restored.
-
-        The number is the fencing token that the restore assigned to tasks, and is higher for each restore.
-        """
+        """Return a number that increases each time the database is restored from a backup, or None if it never was."""
         journal = self.tables.journal
         fences = sa.select(sa.func.max(journal.c.fence)).where(journal.c.number == 0, journal.c.subject == RESTORE)
         fence: int | None = self.connection.execute(fences).scalar()

@@ -220,9 +220,9 @@ def _changes(
 
 
 def _resume_reason(fence: int, attempt: int, attempts: Sequence[TimedEntryRow]) -> str | None:
-    """Return the reason to show in a task's history for a change to `running`.
+    """Return `RESUMED` if a claim continued an earlier attempt, or None if it started a new one.
 
-    It is `RESUMED` if the worker continued an attempt, for example after its lease expired, and None for a new attempt.
+    For example, a worker can continue an attempt after its lease has expired.
     """
     before = [entry for entry in attempts if entry.subject == TASK and entry.fence < fence]
     is_continued = (

@@ -44,7 +44,7 @@ _Claimable = TypeVar("_Claimable", bound=ClaimableRow)
 
 
 class Requeue(NamedTuple, Generic[_State]):
-    """A request to make a claimed task or reply pending again."""
+    """Describes how to make a claimed task or reply pending again: why, and when it may next be claimed."""
 
     row: _State
     available_at: float
@@ -54,10 +54,10 @@ class Requeue(NamedTuple, Generic[_State]):
     values: Mapping[str, Any]
 
     def keeps_error(self) -> bool:
-        """Return whether to leave the task's `last_error` unchanged when the task goes back to its queue.
+        """Return whether the task keeps the `last_error` of its previous attempt.
 
-        This is the case if the worker did not run the task, because its function is paused or unknown. The error from
-        the previous attempt is then more useful.
+        A worker releases a task without running it if its function is paused or unknown. That must not hide a real
+        error.
         """
         return self.kind in (Kind.FUNCTION_PAUSED, Kind.FUNCTION_UNKNOWN) and self.row.attempts > 1
 
@@ -83,7 +83,7 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
 
     @abstractmethod
     def topic_of(self, row: _State) -> str:
-        """Return the topic on which to notify waiting workers or dispatchers when a task or reply becomes pending."""
+        """Return the name of the signal that wakes the workers or dispatchers that can claim this row."""
 
     def lock(self, task_ids: Iterable[object], *, skip_locked: bool = False) -> dict[str, _Named]:
         """Lock the tasks or replies with these task ids, and return their rows by task id."""
@@ -123,9 +123,9 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Lock and return the next replies, or notifications about questions, that are ready for delivery.
+        """Lock and return the next replies or notifications to deliver.
 
-        If any deliveries have an expired lease, `update_overdue` is first called with their rows to end those attempts.
+        Deliveries with an expired lease are cleaned up first, by the callback `update_overdue`.
         """
 
         # `claimable` comes from `claimable_rows`. It is run once for each item of `parameter_sets`.
@@ -146,10 +146,10 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         return lock(even_if_overdue=True)
 
     def try_to_update_overdue(self, update_overdue: Callable[[Sequence[_State]], None]) -> bool:
-        """Lock up to 100 tasks or replies whose lease or deadline has expired, and pass them to a callback.
+        """Lock up to 100 overdue tasks or replies, and call `update_overdue` on them. Return whether more may remain.
 
-        Return whether more may remain. Database errors are rolled back and ignored, so that the transaction can
-        continue.
+        Overdue means that the lease or deadline has expired. A database error rolls back only this call, and is
+        ignored.
         """
         rows: list[_State] = []
         try:
@@ -279,7 +279,7 @@ def state_columns(table: sa.Table) -> list[sa.Column[Any]]:
 
 
 def with_time(rows: sa.Select[Any]) -> sa.Select[Any]:
-    """Add a column `now` to a locking query. It holds the time after the lock was acquired."""
+    """Add the current time to a locking query, as the column `now`. The clock is read after any wait for the lock."""
     return sa.select(rows.subquery("locked"), NOW.label("now"))
 
 
@@ -291,10 +291,10 @@ def claimable_rows(
     has_bookmark: bool = False,
     columns: Sequence[sa.ColumnElement[Any]] = (),
 ) -> sa.Subquery:
-    """Build a subquery that locks the next claimable replies or question notifications.
+    """Build a subquery that locks the next replies or notifications to deliver.
 
-    Expired leases must be handled first, so the subquery returns nothing while there are any. Set the bind parameter
-    `even_if_overdue` to skip that check.
+    It returns no rows while any lease has expired, so that the caller cleans up those deliveries first. The bind
+    parameter `even_if_overdue` turns this check off.
     """
     rows = sa.select(*table.c, *columns).where(in_state(table, states.PENDING), *conditions)
     rows = rows.order_by(*order, table.c.number)

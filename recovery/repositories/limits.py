@@ -1,10 +1,10 @@
 """Queue limits: the concurrency limit, the rate limit, and holds (temporary stops that a handler requests).
 
-To claim tasks, a worker locks the queue's limits, and then counts the running tasks in a separate statement. It waits
-only briefly for that lock.
+Before claiming tasks, a worker locks the queue's limits, with a short timeout. It then counts the running tasks in a
+separate statement.
 
-Under a concurrency limit, each running task occupies a slot. A slot counts only while its task is running, so it needs
-no explicit release, and a crash cannot leak it.
+Tasks claimed under a concurrency limit are recorded in a table, whose rows the code calls slots. Only the rows of
+running tasks count, so nothing has to be released, even after a crash.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class LimitRepository(Repository):
         return True
 
     def end_hold(self, queue: str) -> bool:
-        """Let a queue that is on hold start tasks again. Return whether it was on hold."""
+        """End a temporary stop that a handler put on a queue. Return False if there was none."""
         if not any(row.held_seconds() for row in self.of_queues([queue]).values()):
             return False
         self._update(queue, held_until=None, hold_reason=None)
@@ -164,7 +164,7 @@ class LimitRepository(Repository):
         return dict.fromkeys(rows) | {queue: row for queue, row in locked.items() if row.starts()}
 
     def count_starts(self, limit: LimitRow, numbers: Sequence[int], now: float) -> None:
-        """Count newly claimed tasks against their queue's rate and concurrency limits, which must be locked."""
+        """Count newly claimed tasks against their queue's rate and concurrency limits. Lock the limits first."""
         if limit.rate is not None:
             pace = Pace.of(limit.rate)
             next_at = pace.first_start(limit.next_at, now) + len(numbers) * pace.interval_seconds
@@ -179,9 +179,9 @@ class LimitRepository(Repository):
                 self._update(queue, next_at=row.next_at - counts[queue] * Pace.of(row.rate).interval_seconds)
 
     def try_to_resume(self, row: TaskRow) -> bool:
-        """Count a task against its queue's concurrency limit again, when its worker continues after the lease expired.
+        """Count a task as running again, so that its worker can continue after the lease has expired.
 
-        Return False if the queue is already running as many tasks as allowed, or if its limits could not be locked.
+        Return False if the queue is at its concurrency limit, or if locking the queue's limits times out.
         """
         limit = None if row.state == states.RUNNING else self.of_queues([row.queue]).get(row.queue)
         if limit is None or limit.running_max is None:
@@ -222,7 +222,7 @@ class LimitRepository(Repository):
         self.backend.execute(self.connection, _update(self.tables.limits), {"of_queue": queue, **values})
 
     def _changed(self, queue: str) -> None:
-        """Wake a queue's workers after its limits changed, and delete its row of limits if none are left."""
+        """Wake a queue's workers after a change to its limits. If no limits remain, delete the row that stored them."""
         limits = self.tables.limits
         # Claims are faster for a queue that has no row. The caller has already locked the row.
         if any(row.is_empty() for row in self.of_queues([queue]).values()):
@@ -245,7 +245,7 @@ def has_limits(tables: Tables, name: str, *, is_one: bool) -> sa.ColumnElement[b
 
 
 def _is_taken(tables: Tables) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a concurrency slot is occupied, meaning that its task is still running."""
+    """Build the SQL condition that a task is still running, and so counts against its queue's concurrency limit."""
     slots = tables.slots
     tasks = tables.tasks
     # Compare the queue too, because SQLite may have reused the task's number for a task in another queue.
@@ -290,7 +290,7 @@ def _delete_free_slots(tables: Tables) -> sa.Delete:
 
 @cache
 def _insert_slots(slots: sa.Table, insert_new: Callable[..., sa.Insert]) -> sa.Insert:
-    """Build the INSERT that records which tasks occupy a queue's concurrency slots."""
+    """Build the INSERT that records which tasks count against a queue's concurrency limit."""
     # Ignore duplicates, because a task may still have a slot from an earlier attempt.
     return insert_new(slots, "queue", "number")
 

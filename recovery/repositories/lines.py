@@ -30,10 +30,9 @@ NumberedMessage = tuple[int, NewMessage]
 
 
 class InitialState(NamedTuple):
-    """The state in which a new task is created.
+    """The state in which a new task is created, usually `pending`.
 
-    This is usually `pending`. A task can also be created as already ended, for example if it is skipped because of its
-    `if_open` option. It then has a result or a reason.
+    Some tasks end at once. For example, a task that the `if_open` option skips starts as `cancelled`, with a reason.
     """
 
     state: str = states.PENDING
@@ -47,7 +46,7 @@ class InitialState(NamedTuple):
 
 
 class OpenRow(NumberedRow):
-    """The row of a task that holds its key or is waiting for it."""
+    """The row of an open task that has the same key as a new message."""
 
     task_id: str
     message_id: str
@@ -58,7 +57,7 @@ class OpenRow(NumberedRow):
 
 @dataclass(frozen=True, slots=True)
 class OpenTask:
-    """An earlier open task with the same key as a new message. The message's `if_open` option applies to it."""
+    """An open task that has the same key as a new message, and that the message may replace or duplicate."""
 
     number: int
     task_id: str
@@ -81,10 +80,9 @@ class LineRepository(Repository):
     """
 
     def line_up(self, messages: Sequence[NumberedMessage], holders: Holders, now: float) -> dict[int, InitialState]:
-        """Decide whether each new task can run, must wait for an earlier task with the same key, or is cancelled.
+        """Return the initial state of each new task by task number: `pending`, `blocked` or `cancelled`.
 
-        Return the initial states, keyed by task number. A task that can run is recorded as the holder of its key, both
-        in the database and in the dict `holders`.
+        A pending task now holds its key. This is recorded in the database and in `holders`.
         """
         before = dict(holders)
         starts: dict[int, InitialState] = {}
@@ -103,7 +101,7 @@ class LineRepository(Repository):
     def _line_up(
         self, messages: Sequence[NumberedMessage], name: str, holders: Holders, now: float, *, is_new_key: bool
     ) -> dict[int, InitialState]:
-        """Decide the initial states of new tasks that share a key and a sender, applying their `if_open` options."""
+        """Decide the initial state of each new task, for one key and one sender."""
         first = messages[0][1]
         modes = set() if is_new_key else {message.if_open for _, message in messages}
         parameters = {"queue": first.queue, "key": first.key, "sender": first.sender, "at": now}
@@ -143,7 +141,10 @@ class LineRepository(Repository):
         return starts
 
     def _lock_blocked(self, modes: set[str | None], parameters: dict[str, Any]) -> list[OpenRow]:
-        """Lock and return the blocked tasks that a new message's `if_open` option has to consider."""
+        """Lock and return the blocked tasks that new messages may replace or duplicate.
+
+        `modes` contains the messages' `if_open` options.
+        """
         if modes <= {None}:
             return []
         if modes <= {None, DEBOUNCE}:
@@ -155,9 +156,9 @@ class LineRepository(Repository):
         return rows
 
     def _try_to_replace(self, holder: OpenTask, message: NewMessage, now: float) -> bool:
-        """Try to lock the task that holds a key, so that a debounced message can replace it.
+        """Return whether a newer message may replace the task that holds its key. If so, lock the task.
 
-        Return False if the task cannot be replaced, for example because it has started or is a retry.
+        This is used for `if_open="debounce"`, which never replaces a retry or a task that has started.
         """
         if holder.burst_at is not None and now > holder.burst_at + DEBOUNCE_DELAYS_MAX * message.delay:
             # The maximum delay has passed. Concurrent senders could otherwise keep the holder locked, so that every
@@ -193,10 +194,7 @@ def _skip_reason(
 
 
 def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[OpenTask]:
-    """Return the tasks that a new message with `if_open="replace"` or `"debounce"` cancels.
-
-    The candidates are in `blocked`: earlier tasks with the same key that are still waiting for their turn.
-    """
+    """Return the blocked tasks that a new message cancels because its `if_open` is "replace" or "debounce"."""
     if message.if_open not in (REPLACE, DEBOUNCE):
         return []
     # A debounce does not cancel a retry, because the retry continues work that has already begun.
@@ -204,7 +202,7 @@ def _replaced_by(message: NewMessage, blocked: dict[int, OpenTask]) -> list[Open
 
 
 def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
-    """Return the columns to read from earlier tasks with the same key, to apply a new message's `if_open` option."""
+    """Return the columns needed to build an `OpenRow` and to filter by sender. The caller adds `number`."""
     tasks = tables.tasks
     inbox = tables.inbox
     ids = (
@@ -217,7 +215,7 @@ def _columns(tables: Tables) -> list[sa.ColumnElement[Any]]:
 
 @cache
 def _holder(tables: Tables) -> sa.Select[Any]:
-    """Build the query for the task that holds a key. It matches only an open task from the given sender."""
+    """Build the query for the task that holds a key, if that task is open and comes from the given sender."""
     tasks = tables.tasks
     sender, *others = _columns(tables)
     # A task can have ended without having passed its key on yet.
@@ -261,10 +259,7 @@ def _last_blocked_of_sender(tables: Tables) -> sa.Select[Any]:
 
 @cache
 def _blocked_since_debounce(tables: Tables) -> sa.Select[Any]:
-    """Build the query that locks the waiting tasks that a new message with `if_open="debounce"` may replace.
-
-    These are the blocked tasks with the same key and sender, starting at the most recent one that was also debounced.
-    """
+    """Build the query that locks the blocked tasks that an `if_open="debounce"` message may replace."""
     # The latest debounced task already replaced the earlier ones. Starting there avoids scanning their dead index
     # entries on PostgreSQL.
     tasks = tables.tasks

@@ -51,9 +51,9 @@ class Units:
         return Unit(connection, self.settings)
 
     def write_item(self, work: BatchWork[T, R], item: T, *, searches: bool = True) -> R:
-        """Write a single item by using a batch function, and return that item's result.
+        """Call `work` to write one item, and return that item's result.
 
-        If group commit is enabled, items from concurrent threads share one transaction.
+        `work` takes a list, because items from concurrent threads may be combined into one transaction.
         """
         if self._groups is None:
             # `searches=False` means that the function needs no index lookups. In a caller's transaction, this saves the
@@ -128,9 +128,9 @@ class PublicRepository:
 
 
 def repository_in(units: Units, kind: type[_Public]) -> _Public:
-    """Create a public repository that has no connection of its own, for use inside a `Queue` or a `Receiver`.
+    """Create a public repository for a `Queue` or a `Receiver`.
 
-    Its methods run through `units`, which manages their transactions.
+    The repository gets its transactions from `units`, instead of joining the application's transaction.
     """
     repository = kind.__new__(kind)
     repository.settings = units.settings

@@ -57,11 +57,7 @@ class ReadinessRepository(Repository):
 
 
 def _readiness(row: Any) -> Readiness:
-    """Convert a polling query's row into a `Readiness`, which has two durations in seconds.
-
-    The first is how long the oldest claimable task or reply has been waiting. The second is how long until the next
-    delayed one becomes claimable. Each is None if there is no such task or reply.
-    """
+    """Convert a polled row into a `Readiness`: how long work has been waiting, and how soon more will be ready."""
     # The query reads the current time last. An item that becomes claimable while the query runs is therefore reported
     # as either ready or upcoming, and is never missed.
     next_at, first_at, now = row[:3]
@@ -72,10 +68,7 @@ def _readiness(row: Any) -> Readiness:
 def _next_and_first(
     table: sa.Table, order: Sequence[sa.Column[Any]], *conditions: sa.ColumnElement[bool]
 ) -> list[sa.ScalarSelect[float]]:
-    """Build two subqueries for the earliest `available_at` time of pending tasks or replies.
-
-    The first considers only times in the future. The second considers past times too.
-    """
+    """Build two subqueries on pending rows: the next `available_at` in the future, and the earliest one overall."""
     first = sa.select(table.c.available_at).where(in_state(table, states.PENDING), *conditions)
     first = first_by(first, *order)
     return [first.where(table.c.available_at > NOW_ONCE).scalar_subquery(), first.scalar_subquery()]

@@ -60,9 +60,9 @@ class ClaimableReplyRow(PositionedRow, ReplyContentRow):
 
 
 class StoredReplyRow(ReplyContentRow):
-    """A row of the outbox table, with all of its columns.
+    """A complete row of the outbox table.
 
-    If a task has no reply recipient, its row has the state `kept` and only stores the task's result.
+    A task that sends no reply still stores its result here, in a row with the state `kept`.
     """
 
     state: str
@@ -92,7 +92,7 @@ class ReplyLeases(Leases[ReplyRow, NamedReplyRow]):
 
     @staticmethod
     def table_in(tables: Tables) -> sa.Table:
-        """Return the table whose rows this class locks, which is the outbox. Subclasses can use another table."""
+        """Return the outbox table. Subclasses override this to lock the rows of another table."""
         return tables.outbox
 
     def topic_of(self, row: ReplyRow) -> str:
@@ -201,9 +201,9 @@ class ReplyRepository(Repository):
         return DeliveryRepository(self.leases)
 
     def add(self, ended: Iterable[tuple[int, str | None, str]], now: float, change: Change | None = None) -> None:
-        """Store the results of tasks in the outbox, given as `(number, recipient, result JSON)` tuples.
+        """Store task results in the outbox. Each item of `ended` is `(task number, recipient, result JSON)`.
 
-        The optional `change` is an update to the tasks table that is executed together with the insert.
+        Pass `change` to update the tasks at the same time, which saves a statement on PostgreSQL.
         """
         rows = [
             {

@@ -159,10 +159,10 @@ class RetentionRepository(Repository):
         self.execute(sa.delete(journal).where(*of_deletions, is_lower))
 
     def delete_receipts_after(self, reply_id: str) -> str | None:
-        """Delete up to 1,000 old receipts, the records that let a receiver recognize a reply that arrives twice.
+        """Delete up to 1,000 old receipts, starting after `reply_id`. Return the last deleted id, or None.
 
-        A receipt is kept for twice the retention period, so that it outlasts the time in which its reply can be
-        replayed. The scan starts after `reply_id`. Return the last deleted id, or None if there was nothing to delete.
+        A receipt lets a receiver recognize a duplicate reply. Replies can be resent throughout the retention period, so
+        receipts are kept twice as long.
         """
         if JournalEntryRepository(self.unit).was_upgraded_within(2 * self.settings.retention_seconds):
             return None

@@ -159,9 +159,10 @@ class ScheduleRepository(Repository):
         return [row for row in self.upcoming(now) if row.next_at <= now]
 
     def upcoming(self, now: float) -> list[ScheduleTimeRow]:
-        """Return the unpaused schedules that may have to send a task before the next minute begins.
+        """Return the schedules to watch during the current minute, leaving out paused ones.
 
-        These are the cron schedules that are due now, and all interval schedules, which can become due at any second.
+        A cron schedule is included if it is due. An interval schedule is always included, because it can become due at
+        any second.
         """
         table = self.tables.schedules
         rows = sa.select(table.c.name, table.c.cron, _next_at(table), table.c.error).order_by(table.c.name)
@@ -169,10 +170,9 @@ class ScheduleRepository(Repository):
         return self.fetch(ScheduleTimeRow, rows.where(is_upcoming, table.c.paused.is_(None)))
 
     def fire(self, name: str) -> Ack | None:
-        """Send a schedule's task if it is due, and advance the schedule to its next run time.
+        """Send a schedule's task if it is due, and set the next run time. Return None if nothing was sent.
 
-        If several runs are due, only the latest can be sent, and the others are recorded as missed. Return the
-        acknowledgement, or None if no task was sent.
+        If several runs are due, all but the latest are skipped and recorded as missed.
         """
         row = self.lock(name)
         now = self.now()
@@ -194,7 +194,10 @@ class ScheduleRepository(Repository):
         return ack
 
     def record_error(self, name: str, next_at: float, error: str) -> None:
-        """Store the error that kept a schedule from sending its task, unless the schedule has advanced since then."""
+        """Record why a schedule failed to send the task due at `next_at`.
+
+        Do nothing if the schedule has already moved on to another run.
+        """
         table = self.tables.schedules
         self.execute(sa.update(table).where(self._is_named(name), _next_at(table) == next_at).values(error=error))
 
@@ -260,7 +263,7 @@ def _next_at(table: sa.Table) -> sa.Label[float]:
 
 
 def is_declarable(table: sa.Table) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a schedule's name marks it as declared by a task function with `cron=`."""
+    """Build the SQL condition that a schedule's name starts with `cron:`, the prefix that task functions use."""
     return sa.func.substr(table.c.name, 1, len(FUNCTION_PREFIX)) == FUNCTION_PREFIX
 
 
@@ -277,7 +280,7 @@ def _is_ahead(row: ScheduleRow, now: float) -> bool:
 
 
 def _history_until(row: ScheduleRow, now: float) -> dict[str, Any]:
-    """Return the column values that remove future times from a schedule's history after the clock was set back."""
+    """Return the column values that cut off a schedule's history at `now`, for use after the clock was set back."""
     # If those times stayed, a starting worker would plan the next run after them.
     columns: dict[str, Any] = {"skips": json.dumps([astuple(skip) for skip in _skips(row) if skip.last_at <= now])}
     if row.last_at is not None and row.last_at > now:

@@ -1,10 +1,10 @@
-"""Fast paths for PostgreSQL that run common operations, such as send, claim and finish, as one SQL statement.
+"""Fast paths ("short paths") for PostgreSQL, which send, claim or finish tasks in one SQL statement.
 
-The code calls them short paths. If a short path cannot handle a task, the general code handles it in the same
-transaction. A short path may therefore check stricter conditions than the general code, but never weaker ones.
+They handle only the common cases. Everything else falls back to the general code, in the same transaction. A fast path
+must never accept anything that the general code would reject.
 
-Claiming and finishing skip locked rows, so they never wait for a row lock. Sending may wait, if another transaction is
-inserting the same message.
+Claiming and finishing skip locked rows instead of waiting. Sending may wait, if another transaction is inserting the
+same message.
 """
 
 from __future__ import annotations
@@ -99,8 +99,8 @@ class ShortPaths(Repository):
     def send(self, message: NewMessage, inbox: Mapping[str, Any], task: Mapping[str, Any]) -> SentRow | None:
         """Store a message and its task in one SQL statement. Return None if the message is a duplicate.
 
-        In rare cases, only the message is stored, for example if the task's deadline comes before it could start. The
-        result then has `has_task=False`, and the caller must create the task.
+        If the result has `has_task=False`, only the message was stored, and the caller must create the task. This is
+        rare: an example is a task that would expire before its start time.
         """
         values = {f"new_{name}": value for columns in (inbox, task) for name, value in columns.items()}
         delay = message.delay if message.run_at is None else 0.0
@@ -116,9 +116,9 @@ class ShortPaths(Repository):
         return row
 
     def finish_for_caller(self, end: Completion) -> bool:
-        """Try to mark a task as done with a single SQL statement, inside the application's own transaction.
+        """Try to mark a task as done with one SQL statement, in the application's transaction.
 
-        Call this only if `may_end(end.claim)` is true. If one statement is not enough, change nothing and return False.
+        Check the claim with `may_end()` first. A result of False means that nothing was changed.
         """
         former_settings = swap_settings(self.connection, PLANNER_SETTINGS)
         return bool(self.finish([end], former_settings))
@@ -145,8 +145,8 @@ class ShortPaths(Repository):
     def claim(self, owner: str, search: Search, ends: Sequence[Completion] = ()) -> SearchResult | None:
         """Find claimable tasks and, if possible, claim them in the same SQL statement.
 
-        Optionally, the statement also finishes a list of earlier tasks. If any of those cannot be finished, nothing is
-        changed and the result is None.
+        The statement also marks the tasks in `ends` as done. If that fails for any task, nothing is changed and the
+        result is None.
         """
         # The tasks are only locked, not claimed, if one of them has a budget or if the search needs another query.
         statement = claim_statement(self.tables, search.form(), has_ends=bool(ends))
@@ -224,10 +224,10 @@ def _send(
 
 
 def _valid_ends(tables: Tables, now: sa.ColumnElement[float], *, by_number: bool) -> sa.CTE:
-    """Build a CTE that locks the tasks to be finished, provided that their claims are valid (clause 4.1).
+    """Build a CTE that locks the tasks to be finished, if their claims are valid (clause 4.1).
 
-    It leaves out tasks that have a key or belong to a workflow. Finishing those takes further statements, to unblock
-    the next task with that key or to wake the workflow.
+    It skips tasks that have a key or were called by a workflow. Another task may be waiting for those, and waking it
+    takes more than one statement.
     """
     inbox = tables.inbox
     task = tables.tasks.alias("e")
@@ -293,10 +293,10 @@ def _finish(tables: Tables, setting_names: Sequence[str], *, by_number: bool) ->
 
 @cache
 def claim_statement(tables: Tables, form: QueryVariant, *, has_ends: bool) -> sa.Executable:
-    """Build the single SQL statement that finds claimable tasks and claims them.
+    """Build one SQL statement that finds and claims tasks.
 
-    With `has_ends=True`, it also finishes a list of tasks. If any of those cannot be finished, it changes nothing and
-    returns no rows. Otherwise it always returns at least one row.
+    With `has_ends=True`, it also marks the worker's completed tasks as done. An empty result always means that one of
+    them could not be marked, and that nothing was changed.
     """
     tasks = tables.tasks
     search: Any = claimable_tasks(tables, "postgresql", form)

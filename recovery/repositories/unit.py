@@ -12,10 +12,10 @@ from recovery.storage.settings import Settings
 
 
 class Unit:
-    """A unit of work: the connection, settings and shared state for one attempt at a transaction.
+    """A unit of work: the connection, settings and state that repositories share during one transaction.
 
-    Create a new unit whenever the transaction is retried. Repositories keep no transaction state themselves, so a
-    repository can freely create other repositories on the same unit.
+    Create a new unit when you retry a transaction. Any number of repositories can use the same unit, because they keep
+    no transaction state of their own.
     """
 
     def __init__(self, connection: sa.Connection, settings: Settings) -> None:
