@@ -58,10 +58,9 @@ class Activity:
 
 
 def activity(connection: sa.Connection, settings: Settings, interval_seconds: int, count: int) -> Activity:
-    """Return statistics on the tasks that ended in each of the last `count` intervals of `interval_seconds`.
+    """Return statistics on recently ended tasks, in `count` intervals of `interval_seconds` each.
 
-    Expired tasks count as failed. So do tasks in the state `hop_limit`, which were refused because their chain of child
-    tasks had grown too deep or too large.
+    Tasks in the states `expired` and `hop_limit` count as failed.
     """
     tasks = settings.tables.tasks
     row: Any = Repository(Unit(connection, settings)).execute(sa.select(NOW.label("now"), *number_range(tasks))).one()

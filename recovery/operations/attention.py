@@ -163,7 +163,7 @@ def obstacle(status: QueueStatus, workers: Sequence[WorkerStatus]) -> Obstacle |
 
 
 def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obstacle | None:
-    """Look up a queue by name, and return the reason why no worker is claiming its tasks, or None if one is."""
+    """Return why no worker is claiming tasks from the named queue, or None if nothing is wrong."""
     repository = WorkerRepository(unit)
     tasks = unit.settings.tables.tasks
     any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
@@ -274,14 +274,14 @@ class _ConcernFinder(Repository):
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
     def _blocked_behind(self, is_holder: sa.ColumnElement[bool]) -> int:
-        """Count the tasks that are blocked behind the given tasks because they have the same key."""
+        """Count the tasks that are waiting for the given tasks to release their keys."""
         tasks = self.tables.tasks
         line = blocked_tasks(tasks.alias("line"), tasks.c.queue, tasks.c.key).order_by(None)
         size = line.with_only_columns(sa.func.count(), maintain_column_froms=True).correlate(tasks).scalar_subquery()
         return int(self.execute(sa.select(sa.func.sum(size)).where(is_holder, tasks.c.key.is_not(None))).scalar() or 0)
 
     def _next_trial_at(self, is_member: sa.ColumnElement[bool], is_held: sa.ColumnElement[bool]) -> float:
-        """Return when a worker will next run a task of a paused function, to test whether the function works again."""
+        """Return when a worker will next try a paused function, to see whether it works again."""
         tasks = self.tables.tasks
         journal = self.tables.journal
         is_failure = (
@@ -353,7 +353,7 @@ class _ConcernFinder(Repository):
         yield from self._unsettled(is_unsettled & ~is_recent)
 
     def _with_few_retries(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Subject]:
-        """Yield the task functions whose retries are not worth reporting, because nearly all their tasks succeed."""
+        """Yield the task functions that fail so rarely that their automatic retries are not worth reporting."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
         subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
@@ -364,7 +364,7 @@ class _ConcernFinder(Repository):
                 yield queue, function
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
-        """Report all failed or retrying tasks in the given state as one problem, quoting their most common error."""
+        """Summarize the tasks in one state, such as `failed`, as a single problem with their most common error."""
         tasks = self.tables.tasks
         condition = has_state(tasks, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
@@ -378,7 +378,7 @@ class _ConcernFinder(Repository):
             yield replace(concern, groups=groups, headline=headline if groups else None)
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
-        """Report, as one problem, the failures older than `BAD_END_HOURS` that nobody has retried or resolved."""
+        """Report the old failures that nobody has dealt with, as a single problem."""
         tasks = self.tables.tasks
         counts = {state: self._count(has_state(tasks, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):
@@ -530,7 +530,7 @@ class _ConcernFinder(Repository):
 
 
 def _skipped_runs(kind: str, schedules: Sequence[Schedule], obstacles: Sequence[str | None], until: str) -> Concern:
-    """Build the `Concern` that reports schedules which are skipping runs, with the ids of the blocking tasks."""
+    """Report that schedules are skipping runs. `obstacles` are the ids of the tasks that hold them up."""
     task_ids = tuple(map(str, obstacles[:EXAMPLES_MAX]))
     sentence = f"{_schedules(schedules)} will skip every run until {until}"
     return Concern(kind, len(schedules), sentence, suggested("show", task_ids[0][:12]), task_ids=task_ids)

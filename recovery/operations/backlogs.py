@@ -41,7 +41,7 @@ SAMPLED_SHARE_MIN: Final = 0.1
 
 
 class Backlog(NamedTuple):
-    """The number and age of the tasks that are waiting in a queue, or for one key of that queue."""
+    """The size and age of a backlog: the waiting tasks of a whole queue, or of a single key."""
 
     size: int
     oldest_at: float
@@ -76,11 +76,10 @@ class Backlogs(Repository):
                 return
 
     def of_queue(self, status: QueueStatus) -> list[Backlog]:
-        """Return a queue's overall backlog, followed by the backlogs of up to two of its keys.
+        """Return a queue's overall backlog, followed by the backlogs of its busiest keys.
 
-        Tasks with the same key run one at a time, so one key can fall behind while the queue keeps up. The two
-        candidates are the key with the most waiting tasks, and the key with the most waiting tasks that arrived
-        recently.
+        One key can fall behind even though the queue keeps up. At most two keys are included: the busiest overall, and
+        the busiest recently.
         """
         claimable = Backlog(status.waiting, self.now if status.oldest_at is None else status.oldest_at)
         if status.blocked <= status.event_waits:
@@ -109,10 +108,10 @@ class Backlogs(Repository):
         return [total, *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy)) for row in rows)]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
-        """Check whether a backlog keeps growing or has tasks that will expire. Return None if it is healthy.
+        """Check whether a backlog keeps growing or has tasks that will expire.
 
-        Otherwise return a tuple: the kind of problem, the task count, a description, and how many times faster tasks
-        would have to start to solve the problem.
+        Return `(kind, task count, description, speedup)`, or None if it is healthy. A speedup of 2 means that the
+        workers would have to be twice as fast.
         """
         waited = self.now - backlog.oldest_at
         stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
@@ -143,13 +142,13 @@ class Backlogs(Repository):
         return kinds.FALLING_BEHIND, backlog.size, sentence, factor
 
     def _is_blocked(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a SQL condition for the queue's tasks that wait only for an earlier task with the same key."""
+        """Build the SQL condition that a task could start now if its key were free."""
         tasks = self.tables.tasks
         is_due = tasks.c.available_at <= self.now
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Return a SQL condition on a task row: the first task in line for the same key is running or claimable."""
+        """Build the SQL condition that a task's key is held by a running or claimable task."""
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
@@ -219,8 +218,7 @@ class Backlogs(Repository):
     ) -> list[int]:
         """Add the sampled tasks that meet `condition` to a backlog's history.
 
-        Return a list of the times at which they left the backlog, each as a number of `STEP_SECONDS` intervals before
-        now. Tasks that are still waiting add nothing to the list.
+        For those that have left the backlog, return how long ago they left, in units of `STEP_SECONDS`.
         """
         arrival_age = rounded_down((self.now - since) / STEP_SECONDS).label("arrival_age")
         start_age = rounded_down((self.now - left_at) / STEP_SECONDS).label("start_age")
@@ -235,7 +233,7 @@ class Backlogs(Repository):
         return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
     def _expiring(self, status: QueueStatus, backlog: Backlog, rate: float) -> int:
-        """Estimate how many of a backlog's tasks will expire before they start, at the given rate of starts."""
+        """Estimate how many waiting tasks will expire if workers start `rate` tasks per second."""
         tasks = self.tables.tasks
         conditions = self._waiting(status.queue, backlog.key)
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]

@@ -29,7 +29,7 @@ logger = logging.getLogger("recovery")
 
 
 class FiringResult(NamedTuple):
-    """The result of firing schedules: the acknowledgements of the sent tasks, and the time until the next check."""
+    """The tasks that schedules have just sent, and how long to wait before checking the schedules again."""
 
     acks: list[Ack]
     # The time until an interval schedule is next due, or until the next full minute on the database's clock if that

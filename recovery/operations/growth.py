@@ -37,9 +37,9 @@ class Growth(NamedTuple):
 
 
 class History:
-    """A time series of how many tasks entered and left a backlog, oldest first.
+    """Counts the tasks that entered and left a backlog in each interval of `STEP_SECONDS`.
 
-    Each step of the series is `STEP_SECONDS` long, and the series covers at least one day.
+    The counts are ordered oldest first, and cover at least one day.
     """
 
     def __init__(self, oldest_wait_seconds: float) -> None:
@@ -53,10 +53,9 @@ class History:
         """The number of most recent time steps whose data is complete enough to analyze."""
 
     def add(self, count: float, arrival_age: int, start_age: int | None, *, was_dropped: bool = False) -> None:
-        """Record when `count` tasks entered the backlog, and when they left it.
+        """Record when `count` tasks arrived and when they started.
 
-        Both ages count `STEP_SECONDS` intervals back from now, so 0 is the latest interval. `start_age` is None if the
-        tasks are still waiting.
+        An age of 3 means `3 * STEP_SECONDS` ago. `start_age` is None if the tasks are still waiting.
         """
         self.arrived[self._position(max(arrival_age, start_age or 0))] += count
         if start_age is not None:
@@ -75,7 +74,7 @@ class History:
         return (sum(self.started[-steps:]) + extra_starts) / (steps * STEP_SECONDS)
 
     def serving_rate(self, seconds: float, extra_starts: int) -> float:
-        """Return the number of tasks started per second over the last `seconds`, measured from the first such start."""
+        """Return how many tasks started per second recently, ignoring any idle time at the beginning of the period."""
         steps = min(math.ceil(seconds / STEP_SECONDS), self.reliable_steps)
         # Measure from the first start, because there may have been no workers before it.
         first_age = next((age for age in reversed(range(steps)) if self.started[self._position(age)]), steps)

@@ -68,7 +68,7 @@ def list_queues(connection: sa.Connection, settings: Settings, *, with_ended: bo
 
 
 def _ended_counts(connection: sa.Connection, tables: Tables) -> dict[str, tuple[int, int]]:
-    """Map each queue to its number of ended tasks, and the number of those tasks that are events."""
+    """Return `{queue: (ended tasks, events)}`. Events are stored as tasks, so the first count includes them."""
     tasks = tables.tasks
     inbox = tables.inbox
     start = sa.select(sa.func.substr(inbox.c.message_id, 1, len(EVENT_PREFIX))).where(inbox.c.number == tasks.c.number)

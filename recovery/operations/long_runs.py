@@ -58,10 +58,7 @@ class LongRuns(Repository):
         return ago(self.now - row.active_at) + since_progress
 
     def _hung_tasks(self, condition: sa.ColumnElement[bool]) -> Iterator[tuple[list[Any], str]]:
-        """For each function with hung tasks, yield those tasks and a description of the function's usual run time.
-
-        The tasks are sorted by how long they have been inactive, longest first.
-        """
+        """Yield `(hung tasks, text about the usual run time)` for each function. The longest-stalled task is first."""
         inactive = defaultdict(list)
         for row in self._inactive_tasks(condition):
             inactive[row.queue, row.function].append(row)
@@ -92,10 +89,9 @@ class LongRuns(Repository):
         return sorted(rows, key=lambda row: (row.active_at, row.task_id))
 
     def _long_runs(self, queue: str, function: str | None) -> Runs:
-        """Return the run times of a function's recent successful tasks that took a long time.
+        """Return the durations of a function's recent slow but successful runs.
 
-        They show that long runs are normal for a rarely used function, such as a nightly job, so it is not reported as
-        hung.
+        They keep a job that is rare and always slow, such as a nightly export, from being reported as hung.
         """
         tasks = self.tables.tasks
         seconds = tasks.c.ended_at - tasks.c.claimed_at

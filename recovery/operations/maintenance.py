@@ -77,7 +77,7 @@ def purge_tasks(
 ) -> int:
     """Delete old tasks in batches, and return how many were deleted.
 
-    With `yields=True`, stop if another process is purging too. The optional deadline is a `time.monotonic()` value.
+    Stop when `time.monotonic()` reaches `until`. With `yields=True`, also stop if another process is purging.
     """
     deleted = delete_early(transactions, settings, until=until)
     after: int | None = 0
@@ -92,7 +92,7 @@ def purge_tasks(
 
 
 def delete_early(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> int:
-    """Delete the tasks that have outlived their `keep` option, and return how many were deleted."""
+    """Delete the ended tasks whose own retention period (`keep`) has passed. Return how many were deleted."""
     # Check first, to avoid a write transaction when there is nothing to delete.
     if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
         return 0

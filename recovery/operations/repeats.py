@@ -14,7 +14,7 @@ ROUNDS_MIN: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Repeats(Generic[T]):
-    """A placeholder for collapsed loop iterations. `items` are the hidden items, which make up `count` iterations."""
+    """A placeholder that stands for `count` hidden iterations of a loop. `items` has what was hidden."""
 
     items: Sequence[T]
     count: int
@@ -25,10 +25,10 @@ class Repeats(Generic[T]):
 
 
 def folded(items: Sequence[T], likeness: Callable[[T], Hashable]) -> Iterator[T | Repeats[T]]:
-    """Yield the items of a list, shortening each long run of a repeated pattern to its first and last occurrence.
+    """Yield the items of a list, hiding the middle of each long repetition.
 
-    For example, `A B A B ... A B` becomes `A B`, a `Repeats` placeholder, and `A B`. Two items count as equal if
-    `likeness` returns the same value for both.
+    For example, `A B A B ... A B` becomes `A B`, a `Repeats` placeholder, and `A B`. Items are compared by
+    `likeness(item)`.
     """
     keys = list(map(likeness, items))
     start = 0

@@ -50,10 +50,9 @@ class Sampler(Repository):
     """Builds samples of the tasks table from ranges of row numbers."""
 
     def samples(self, first: int, last: int, exact_count: int, probe_count: int) -> Iterator[Sample]:
-        """Yield samples that together represent all tasks in a range of row numbers.
+        """Yield samples of the tasks numbered `first` to `last`.
 
-        The first sample contains all of the newest tasks. Each further sample covers an older and larger range more
-        sparsely.
+        The newest `exact_count` tasks are all included. The older the other tasks are, the fewer are picked.
         """
         tasks = self.tables.tasks
         bottom = first
@@ -76,7 +75,7 @@ def complete_sample(tasks: sa.Table, condition: sa.ColumnElement[bool]) -> Sampl
 
 
 def _probes(bottom: int, top: int, stride: int) -> list[int]:
-    """Choose the row numbers to sample in a range: one from each block of equal size.
+    """Pick one row number to sample out of every `stride`, between `bottom` and `top`.
 
     The choice is deterministic, so that charts do not jitter between refreshes.
     """
@@ -89,10 +88,7 @@ def _probes(bottom: int, top: int, stride: int) -> list[int]:
 
 
 def _thin_sample(tasks: sa.Table, probes: list[int], stride: int, first: int) -> Sample:
-    """Build a sample of the tasks with the row numbers in `probes`.
-
-    If a number has no task, for example because it was deleted, the task with the next lower number is used.
-    """
+    """Sample the tasks at the given row numbers. Where a row is missing, use the one before it."""
     values = json_values(sa.literal(json.dumps(probes), sa.Text)).table_valued(sa.column("value"), name="probes")
     probe = sa.cast(values.c.value, sa.BigInteger)
     number = tasks.alias("near").c.number
@@ -125,10 +121,9 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
 
 
 def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Return a subquery for the time at which a task was first claimed, according to the journal.
+    """Build a subquery that reads the time of a task's first claim from the journal.
 
-    The journal records a claim only if the task was then released, suspended or scheduled for another attempt. For
-    other tasks, the result is NULL.
+    It is NULL if the first run is still going or ended the task, because such a run has no journal entry.
     """
     journal = tables.journal
     runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)

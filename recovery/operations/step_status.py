@@ -33,8 +33,8 @@ ANEW: Final = "anew"
 class StepStatus:
     """The status of one workflow step, or of one child task within a step.
 
-    - `step`: the step's number. It is negative for a step that ran before the task was retried, and that the retry has
-      set aside but not reused yet.
+    - `step`: the step's number. In a retried task, a negative number marks a step from the earlier run that is still
+      waiting to be reused.
     - `target`: the queue, person, function or event that the step refers to.
     - `at`: when the child task or question ended, or when the sleep ends.
     - `question`, `answer`, `comment`: the first 200 characters of the question, its answer and the answer's comment.
@@ -43,7 +43,7 @@ class StepStatus:
       only for the steps after the one that made the task fail.
     - `remarks`: descriptions of how a replay differed from the stored step.
     - `taken_at`: when the step was stored.
-    - `value`: the beginning of the JSON that `once` stored, or of a child task's result or failure reason.
+    - `value`: the JSON that `once` stored, or a child task's result or failure reason. Long values are truncated.
     - `label`: a child task's title, or else the beginning of its prompt or the name of its function. For a `wait_for`
       step, the label names the event's sender.
     """
@@ -137,10 +137,7 @@ def statuses(rows: Sequence[StepCallRow], notes: Sequence[StepNote], plan: Retry
 
 
 def uncertain_calls(repository: Repository, plan: RetryPlan) -> Iterator[StepStatus]:
-    """Yield the child tasks that a retry would run again, although they may already have had an effect.
-
-    These tasks allow only one attempt, and that attempt had started.
-    """
+    """Yield the child tasks that a retry might run a second time despite `max_attempts=1`."""
     uncertain = {call.task_id for call in plan.uncertain_calls()}
     for caller in plan.walk():
         if any(call.task.task_id in uncertain for call in caller.calls):

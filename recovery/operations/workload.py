@@ -46,7 +46,7 @@ class Runs:
     seconds: list[float] = field(default_factory=list)
 
     def add(self, row: Any) -> None:
-        """Add a sampled task to the statistics, counting it for as many tasks as it represents."""
+        """Add a sampled task to the statistics. It counts as `row.weight` tasks."""
         if row.state == states.DONE:
             self.done += row.weight
             self.seconds.append(max(0.0, row.seconds))
@@ -94,9 +94,9 @@ class WorkloadRepository(Repository):
 
     @cached_property
     def deleted_until(self) -> dict[str, float]:
-        """Map each queue to the time up to which its history is incomplete, because the `keep` option deleted tasks.
+        """The time before which each queue's history has gaps, because tasks sent with `keep` were deleted early.
 
-        This is when the latest of the deleted tasks ended. Times older than the retention period are omitted.
+        Gaps older than the retention period are ignored.
         """
         latest = DeletedRunRepository(self.unit).deleted_until()
         return {queue: at for queue, at in latest.items() if at > self.now - self.settings.retention_seconds}
@@ -146,7 +146,7 @@ class WorkloadRepository(Repository):
         return dict(usual)
 
     def deleted_runs(self, queues: Sequence[str], since: float = 0.0) -> Sequence[Any]:
-        """Return statistics, by function and minute, on the tasks that were deleted because of the `keep` option."""
+        """Return the per-minute statistics that were saved when tasks were deleted early (the `keep` option)."""
         affected = [queue for queue in queues if queue in self.deleted_until]
         return DeletedRunRepository(self.unit).minutes(affected, since) if affected else ()
 
@@ -189,20 +189,15 @@ class WorkloadRepository(Repository):
         return ((sample, row) for sample in samples for row in self.execute(sample.restrict(runs)))
 
     def exact_count(self, share: float) -> int:
-        """Return how many of the newest rows to read one by one. Older rows are only sampled.
+        """Return how many of the newest tasks to read in full before switching to sampling.
 
-        `share` is the fraction of rows that the caller is interested in. A smaller share gives a higher count, up to a
-        limit.
+        `share` is the fraction of all tasks that are relevant. The rarer they are, the more tasks must be read.
         """
         return round(EXACT_TASKS * min(1 / share, EXACT_FACTOR_MAX))
 
     @cached_property
     def _samples(self) -> list[Sample]:
-        """Samples that together represent the whole tasks table.
-
-        They include every row where recent activity is likely: among the newest tasks, and just before the running
-        ones.
-        """
+        """Samples of the whole tasks table, densest near the newest tasks and the running ones."""
         tasks = self.tables.tasks
         tops = [self.last_number]
         # In a long backlog, the tasks that ended recently are far from the newest rows, but close to the running tasks.
@@ -217,10 +212,10 @@ class WorkloadRepository(Repository):
         return self.samples_from(tops, EXACT_TASKS)
 
     def samples_from(self, tops: Sequence[int], exact_count: int) -> list[Sample]:
-        """Return samples of the tasks table, reading backwards from each row number in `tops`.
+        """Sample the tasks table most densely just below the row numbers in `tops`, which must be descending.
 
-        From each number, `exact_count` rows are read in full, and then ever fewer until the next number. `tops` must be
-        in descending order. Rows above its first number are not covered.
+        For example, `[900, 400]` samples from row 900 down to 401, and from row 400 down to the first. Each range
+        starts with `exact_count` consecutive rows, and then thins out.
         """
         sampler = Sampler(self.unit)
         ranges = pairwise([*tops, self.first_number - 1])

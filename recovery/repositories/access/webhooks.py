@@ -1,4 +1,4 @@
-"""Store the service's webhooks, the deliveries that they accept, and a record of the deliveries that they refuse."""
+"""Store the service's incoming webhooks, and record the HTTP requests ("deliveries") that they accept or refuse."""
 
 from __future__ import annotations
 
@@ -175,15 +175,15 @@ class WebhookRepository(Repository):
         return self.execute(stored.where(digests.c.digest == digest)).scalar()
 
     def _is_stored(self, name: str, delivery_id: str) -> bool:
-        """Return whether the delivery with this id was already stored as a task or an event."""
+        """Return whether the webhook has already accepted an HTTP request with this id."""
         inbox = self.tables.inbox
         task = self.execute(sa.select(inbox.c.number).where(inbox.c.task_id == task_id(name, delivery_id))).first()
         return task is not None or self._id_by_digest(_emitter_digest(name, delivery_id)) is not None
 
     def note_refusal(self, name: str, delivery_id: str, reason: str, *, unless_stored: bool, share: float = 1) -> None:
-        """Record that a correctly signed webhook delivery was refused, unless too many refusals are already stored.
+        """Record why a webhook refused a correctly signed HTTP request. The number of records is capped.
 
-        Pass `unless_stored=True` to record nothing for a delivery that was accepted earlier.
+        With `unless_stored=True`, duplicates of an accepted request are not recorded.
         """
         refusals = self.tables.webhook_refusals
         delivery_id = safe_text(delivery_id, KEY_BYTES_MAX)
@@ -197,9 +197,9 @@ class WebhookRepository(Repository):
             self.execute(sa.insert(refusals).values(row))
 
     def note_possible_replay(self, name: str, delivery_id: str, reason: str) -> None:
-        """Record a refused webhook request that may be a replay attack, because its timestamp is not current.
+        """Record that a webhook refused an HTTP request because its timestamp suggests a replay attack.
 
-        Nothing is recorded if a request with the same delivery id was already accepted or refused.
+        Nothing is recorded if the webhook already knows this `delivery_id`.
         """
         # A replay must not change an existing record or extend its lifetime.
         refusals = self.tables.webhook_refusals
@@ -228,7 +228,7 @@ class WebhookRepository(Repository):
 
 
 def _emitter_digest(name: str, delivery_id: str) -> str:
-    """Hash a webhook's name and the id of an incoming request, for finding the event that the request created."""
+    """Return the hash that links an event to the webhook call that emitted it."""
     # A task needs no such hash, because its id is derived from the delivery id.
     return content_hash(f"{name}/emitted/{delivery_id}")
 

@@ -30,9 +30,9 @@ class BudgetRepository(Repository):
     """Stores the costs of tasks, and sums them for each request (a root task and its descendants)."""
 
     def add_costs(self, costs: Sequence[RunCost]) -> None:
-        """Store the costs that workers reported for running tasks, even if their claims are no longer valid.
+        """Store the costs that workers reported, even if their claims are no longer valid.
 
-        If the same execution of a task is reported more than once, the highest cost is kept.
+        If one run of a task is reported twice, the higher cost is kept.
         """
         table = self.tables.costs
         insert = self.backend.insert_new(self.tables.costs, "root", "run")
@@ -90,10 +90,7 @@ def budget_column(tables: Tables, own: sa.ColumnElement[Any]) -> sa.Label[Any]:
 
 
 def cost_columns(tables: Tables) -> list[sa.Label[Any]]:
-    """Build two SQL columns: a task's total cost, and how many times it ran at an unknown cost.
-
-    Use them in a query on the inbox table.
-    """
+    """Build two columns for an inbox query: a task's total cost, and how many of its runs have no known cost."""
     costs = tables.costs
     inbox = tables.inbox
     is_same_task = (costs.c.number == inbox.c.number, costs.c.task_id == inbox.c.task_id)

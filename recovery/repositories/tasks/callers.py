@@ -1,7 +1,7 @@
-"""Lock and wake workflows that are suspended until their child tasks end.
+"""Wake suspended workflows when their child tasks have ended.
 
-In the code, the workflow is the "caller" and its child tasks are its "calls". To avoid deadlocks, tasks are locked in
-descending order of their numbers, so a child task is locked before its workflow.
+In this module, a "caller" is a workflow, and its "calls" are its child tasks. To avoid deadlocks, newer tasks are
+locked first, so a child is locked before its workflow.
 """
 
 from __future__ import annotations

@@ -67,18 +67,16 @@ class CancellationRepository(Repository):
     def cancel_calls(self, callers: Sequence[int], by: str | None) -> list[int]:
         """Cancel the open child tasks of workflows that have ended.
 
-        A cancelled child may itself be a suspended workflow. Return the task numbers of such children, so that the
-        caller can cancel their children next.
+        Return the numbers of the children that were suspended workflows themselves. Call this again for those.
         """
         rows = self.callers.lock_open(self.callers.open_calls(callers))
         self.endings.cancel_calls_of_ended(rows, by)
         return [row.number for row in rows if row.state == states.SUSPENDED]
 
     def cancel_chain(self, task_id: str, by: Actor, why: str | None) -> int | None:
-        """Cancel a task and its descendants. Return how many were cancelled, or None if all of them had already ended.
+        """Cancel a task and its descendants. Return how many were cancelled, or None if none was open.
 
-        A running task may create another child just before it is cancelled, so call this repeatedly until it returns
-        None. A result of 0 means that open tasks were found, but ended or expired before they could be cancelled.
+        Running tasks may create more children meanwhile, so repeat the call until it returns None (not just 0).
         """
         task_id = self.lookups.task_id_of(task_id, by)
         name = self.lookups.actor(task_id, by)
@@ -87,10 +85,7 @@ class CancellationRepository(Repository):
         return len(self.endings.cancel_rows(self.callers.lock_open(numbers), name, why))
 
     def _open_descendants(self, task_id: str) -> list[int]:
-        """Return the numbers of the open tasks among a task, its retries, and all their descendants.
-
-        If `task_id` is itself a retry, the search starts at the task that was first retried.
-        """
+        """Return the numbers of all open tasks in a task's tree: the original, its retries and their descendants."""
         first = self.lookups.stored(task_id)
         if first is None:
             return []

@@ -80,7 +80,7 @@ IN_TIME_MAX: Final = 1_000
 
 
 class QueryVariant(NamedTuple):
-    """The flags that determine the SQL text of the query for claimable tasks, such as whether it reads one queue."""
+    """Selects which version of the claim query to build, such as for one queue or for several."""
 
     # Whether a single queue is searched.
     is_one: bool
@@ -103,7 +103,7 @@ class Search(NamedTuple):
         return QueryVariant(len(self.queues) == 1, bool(self.start), self.applies_limits)
 
     def parameters(self) -> dict[str, Any]:
-        """Return the bind parameters for the SQL query that finds claimable tasks, starting at the highest priority."""
+        """Return the bind parameters for the first run of the claim query."""
         wanted = {**among_parameter("queues", self.queues), "limit": self.limit, "with_isolated": self.with_isolated}
         return {**wanted, **self.start, "priority_max": PRIORITY_MAX, "even_if_overdue": False}
 
@@ -214,9 +214,9 @@ def queue_summaries(tables: Tables) -> sa.Executable:
 
 @cache
 def has_many_in_time(tables: Tables) -> sa.Executable:
-    """Build a query that returns a row if over 1,000 pending or running tasks are within their deadline and lease.
+    """Build a query that checks whether `tasks_in_time()` would have too many tasks to read.
 
-    If there are fewer, a worker can afford to search them directly with `tasks_in_time()`, bypassing expired tasks.
+    It returns a row if more than 1,000 tasks are pending or running, not counting overdue ones.
     """
     tasks = tables.tasks
     return sa.select(tasks.c.number).where(_is_in_time(tasks)).order_by(overdue_at(tasks)).limit(1).offset(IN_TIME_MAX)
@@ -224,7 +224,7 @@ def has_many_in_time(tables: Tables) -> sa.Executable:
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Build an alternative claim query for when most tasks have expired. It reads only tasks that are not overdue."""
+    """Build a claim query that stays fast when many tasks have expired, because it never reads them."""
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)
@@ -258,7 +258,7 @@ def _may_run(tasks: Any) -> list[sa.ColumnElement[bool]]:
 
 
 def _is_still_claimable(tasks: Any) -> list[sa.ColumnElement[bool]]:
-    """Build the SQL conditions that check whether a task that was already found can be claimed now."""
+    """Build the SQL conditions that check whether a candidate task can still be claimed."""
     # The task is found by another index. `concat` stops the planner from choosing the index of claimable tasks.
     return [tasks.c.state.concat("") == states.PENDING, tasks.c.available_at <= NOW_ONCE, *_may_run(tasks)]
 
@@ -278,9 +278,9 @@ def _with_messages(tables: Tables, rows: sa.Select[Any]) -> sa.Select[Any]:
 
 
 def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequence[sa.ColumnElement[Any]]) -> sa.CTE:
-    """Build a recursive CTE that merges the claimable tasks of several queues into claim order, without locks.
+    """Build a CTE that lists the claimable tasks of several queues in the order in which they should run.
 
-    The CTE lists the physical address (`ctid`) of each task's row.
+    It identifies each task by its physical row address (`ctid`), and takes no locks.
     """
     # Each iteration merges the next `:limit` tasks of every queue, beginning at `start`. PostgreSQL runs another
     # iteration only if the outer query needs more rows.
@@ -298,9 +298,9 @@ def _merged(queues: sa.CTE, of_queue: sa.Select[Any], tasks: Any, start: Sequenc
 
 
 def _lock_in_order(tasks: Any, line: sa.CTE) -> sa.Select[Any]:
-    """Build the query that goes through the tasks in the CTE `line` in order, and locks up to `:limit` of them.
+    """Build the query that locks the first `:limit` tasks from an ordered list of candidates.
 
-    It skips tasks that another transaction has locked, or that are no longer claimable.
+    It skips tasks that are already locked or no longer claimable.
     """
     task = sa.select(*_columns(tasks, "postgresql")).where(line.c.ctid == ROW_ADDRESS, *_is_still_claimable(tasks))
     locked = _locked(task).lateral("first")

@@ -83,9 +83,9 @@ class ClaimRepository(Repository):
         return self.claim_search_result(owner, search, self._run(search) if result is None else result)
 
     def queues_with_work(self, queues: Sequence[str]) -> set[str]:
-        """Return the queues that have a task available now. A queue's limits may still keep that task from starting.
+        """Return the queues that have a task ready to start, ignoring their limits.
 
-        The names of the given queues that have limits are also added to the set `self.limited`.
+        As a side effect, this records in `self.limited` which queues have limits.
         """
         names = [checked_text(queue, "queues") for queue in queues]
         rows = self.fetch(QueueRow, queue_summaries(self.tables), queues=json.dumps(names))
@@ -101,9 +101,9 @@ class ClaimRepository(Repository):
         return Search(queues, limit, with_isolated, bookmarks.start_of(self.unit, queues), applies_limits)
 
     def claim_search_result(self, owner: str, search: Search, result: SearchResult) -> list[Claim]:
-        """Claim the tasks in `result`, which a first run of the claim query has locked, and return their claims.
+        """Complete a search that the caller has started, and claim the tasks that it finds.
 
-        If that run found fewer tasks than `search` asks for, more tasks are locked first.
+        `result` has the tasks that are locked so far. If there are too few, this looks for more.
         """
         while (result := self._lock_more(search, result)).rows:
             if result.lease_until is not None:  # The short path already claimed the tasks.
@@ -180,7 +180,7 @@ class ClaimRepository(Repository):
         self.endings.update_overdue(requeued + KeyRepository(self.unit).without_locked_keys(ending))
 
     def lock_isolated(self, queues: Sequence[str]) -> list[ClaimableTaskRow]:
-        """Lock the next claimable task that may have crashed a worker, and so must run alone in its process.
+        """Lock the next task that must run alone because it may have crashed a worker.
 
         Return a list of at most one row. Queues that are at their limit are skipped.
         """
@@ -192,19 +192,16 @@ class ClaimRepository(Repository):
         return rows
 
     def claim_isolated(self, rows: Sequence[ClaimableTaskRow], owner: str) -> list[Claim]:
-        """Claim the task that `lock_isolated()` locked, if its queue's limits allow it.
-
-        Such a task may have crashed a worker before, so it runs alone in its process.
-        """
+        """Claim a task that must run alone, if its queue's limits allow it. Get `rows` from `lock_isolated()`."""
         limits = self.limits.lock_for_starts([rows[0].queue])
         return self._claim_locked(rows, owner, limits) if all(limits.values()) else []
 
     def _claim_locked(
         self, rows: Sequence[ClaimableTaskRow], owner: str, limits: Mapping[str, LimitRow | None] | None = None
     ) -> list[Claim]:
-        """Claim locked tasks, and count them against the given queue limits, which must also be locked.
+        """Claim tasks that are already locked. Fail any that have a corrupt payload or a spent cost budget.
 
-        A task is marked as failed instead if its payload cannot be parsed or its cost budget is spent.
+        The new claims count against the queues' `limits`. Lock those rows first.
         """
         if budgets := {row.root or row.number: row.budget_usd for row in rows if row.budget_usd is not None}:
             rows = self._within_budget(rows, budgets)
@@ -253,9 +250,9 @@ class ClaimRepository(Repository):
         return replace(claim, lease_until=lease_until)
 
     def resume(self, claim: Claim, *, needs_slot: bool = True) -> Claim:
-        """Renew a claim even if its lease has expired. Return a new claim, whose fencing token is one higher.
+        """Renew a claim even if its lease has expired. Return a new claim, whose fence is one higher.
 
-        If the same transaction will end the task, pass `needs_slot=False` to ignore the queue's concurrency limit.
+        `needs_slot=False` ignores the queue's concurrency limit. Use it if you end the task in the same transaction.
         """
         row = checked_resumable(self.leases.lock_one(checked_claim(claim).task_id), claim)
         if needs_slot and not self.limits.try_to_resume(row):

@@ -37,7 +37,7 @@ class ContinuationRepository(Repository):
         self.lookups = LookupRepository(unit)
 
     def continue_task(self, task_id: str, message: NewMessage) -> Ack:
-        """Create a follow-up task in the same queue as a successfully finished task, as its child (clause 6.12)."""
+        """Create a child task that continues the work of a done task, in the same queue (clause 6.12)."""
         latest = next(iter(self.leases.lock_latest([task_id]).values()), None)
         if latest is None:
             raise NotFound(task_id)
@@ -57,10 +57,7 @@ class ContinuationRepository(Repository):
         return ack
 
     def _first_checkpoint(self, row: StoredTaskRow) -> str:
-        """Build the initial checkpoint of a follow-up task.
-
-        It contains the agent's session and worktree from the previous task, and the ids of the earlier tasks.
-        """
+        """Build the checkpoint that lets a follow-up task pick up a coding agent's conversation and Git worktree."""
         # These values go in the checkpoint because senders cannot write to it. In a payload, a sender could forge them.
         checkpoints = self.tables.checkpoints
         text = self.connection.execute(sa.select(checkpoints.c.data).where(checkpoints.c.number == row.number)).scalar()
@@ -79,6 +76,6 @@ def _check_done(row: StoredTaskRow) -> None:
 
 
 def earlier_ids(checkpoint: dict[str, Any]) -> list[str]:
-    """Return the ids of the earlier tasks that a follow-up task continues, as listed in its checkpoint."""
+    """Read the ids of a follow-up task's predecessors from its checkpoint."""
     ids = checkpoint.get(CONTINUES)
     return [task_id for task_id in ids[-EARLIER_MAX:] if isinstance(task_id, str)] if isinstance(ids, list) else []

@@ -1,6 +1,6 @@
 """Store the outcomes of tasks and their attempts: finished, failed, released, cancelled or expired.
 
-Open tasks are ended by `EndingRepository.end`, except when a newer message replaces them through its `if_open` option.
+Every open task ends through `EndingRepository.end`, unless a newer message replaces it.
 """
 
 from __future__ import annotations
@@ -67,9 +67,8 @@ def state_after(end: AttemptEnd) -> str:
 class EndingRepository(Repository):
     """Finishes, fails, releases, cancels and expires tasks.
 
-    Ending a child task normally locks and wakes its workflow at once. That can deadlock if the same transaction locks
-    more child tasks afterwards. In that case, pass `defer_wakes=True`, and call `CallerRepository.wake_deferred()` at
-    the end.
+    Ending a child task locks its workflow in order to wake it, so locking another child afterwards can deadlock. To
+    avoid this, pass `defer_wakes=True`, and call `CallerRepository.wake_deferred()` just before the commit.
     """
 
     def __init__(self, unit: Unit, *, defer_wakes: bool = False) -> None:
@@ -132,10 +131,9 @@ class EndingRepository(Repository):
         self.end(states.DONE, [(row, result) for row, result, _ in finished])
 
     def end(self, state: str, ended: Sequence[tuple[TaskRow, str]]) -> None:
-        """Move locked tasks to a final state, and store each one's result or failure reason, given as JSON.
+        """End locked tasks. `ended` pairs each task with its result or failure reason, as JSON.
 
-        This also creates their replies, and wakes the workflows that wait for them. If a task has a key, the next task
-        with that key is unblocked.
+        This also stores their replies, wakes their workflows, and unblocks the tasks that are next in line.
         """
         if not ended:
             return
@@ -251,7 +249,7 @@ class EndingRepository(Repository):
         self.cancel_rows(rows, by, states.CALLER_ENDED, Kind.CASCADE)
 
     def pass_keys(self, names: Collection[str]) -> None:
-        """For each given key whose current task has ended, unblock the next task that is waiting with the same key."""
+        """Pass these keys from tasks that have ended to the next tasks in line, so that those can run."""
         if holders := KeyRepository(self.unit).pass_on(names):
             self.unit.new_holders.update(holders)
             NewRetryRepository(self.unit, self.cancel_calls_of_ended).continue_unblocked(holders)
@@ -267,7 +265,7 @@ class EndingRepository(Repository):
         return [make_child(message, parent) for message in then]
 
     def _is_repeat(self, row: TaskRow, item: Finish) -> bool:
-        """Return whether this claim already finished the task with the same result and messages (clauses 5.2, 5.3)."""
+        """Return whether this `finish()` call exactly repeats one that already succeeded (clauses 5.2, 5.3)."""
         claim, result, then = item
         if (row.state, row.fence, row.owner) != (states.DONE, claim.fence, claim.owner):
             return False
@@ -275,10 +273,7 @@ class EndingRepository(Repository):
         return stored.result == result and self._has_sent(stored, [make_child(message, stored) for message in then])
 
     def _has_sent(self, parent: StoredTaskRow, then: Sequence[NewMessage]) -> bool:
-        """Return whether `then` matches the follow-up messages that were stored when the task finished.
-
-        This helps to recognize a repeated call of `finish()`.
-        """
+        """Return whether a finished task has already sent exactly these follow-up messages."""
         inbox = self.tables.inbox
         tasks = self.tables.tasks
         children = sa.select(inbox.c.message_id, inbox.c.fingerprint, tasks.c.reply_to).where(
@@ -291,9 +286,6 @@ class EndingRepository(Repository):
 
 
 def report_finish(claim: Claim) -> None:
-    """Notify the worker that a handler has itself marked a task as done, for example by calling `finish()`.
-
-    This calls the callback in the context variable `on_finish`. Outside a worker, none is set and nothing happens.
-    """
+    """Tell the worker that the handler has already finished its own task. Outside a worker, this does nothing."""
     if (report := on_finish.get()) is not None:
         report(claim)

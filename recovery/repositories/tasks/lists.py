@@ -82,7 +82,7 @@ class ListRepository(Repository):
         return sum(1 for _ in islice(self._matching_numbers(wanted, rows), COUNTED_MAX + 1))
 
     def _matching_numbers(self, wanted: TaskFilter, numbers: sa.Select[Any]) -> Iterator[int]:
-        """Check candidate tasks against a filter's failure cause and argument, and yield the matching task numbers."""
+        """Apply the `cause` and `argument` filters in Python, and yield the numbers of the tasks that match."""
         tasks = self.tables.tasks
         reason = sa.case((tasks.c.state != states.DONE, stored_reason(self.tables)))
         payload = sa.null() if wanted.argument is None else self.tables.inbox.c.payload
@@ -98,9 +98,9 @@ class ListRepository(Repository):
             page = len(page) == COUNTED_PAGE and self.execute(rows.where(tasks.c.number < page[-1].number)).all()
 
     def count_within(self, bytes_max: int, wanted: TaskFilter, *, newest: bool, limit: int, after: Task | None) -> int:
-        """Return how many tasks to put on a page of a listing, to limit the page to about `bytes_max` bytes.
+        """Return how many tasks fit on a page of about `bytes_max` bytes, counting payloads and results.
 
-        The sizes of payloads and results are added up. The task that reaches the limit is the last one included.
+        The last task may take the page over the limit.
         """
         size = byte_length(self.tables.inbox.c.payload) + sa.func.coalesce(byte_length(self.tables.outbox.c.result), 0)
         count = total = 0
@@ -197,7 +197,7 @@ def stored_reason(tables: Tables) -> sa.ScalarSelect[str]:
 
 
 def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
-    """Build an SQL expression for the failure cause that a worker reported for a task's last attempt.
+    """Build an SQL expression for why a task's last attempt failed, as reported by its worker.
 
     It is NULL unless the task is pending or failed.
     """
@@ -215,7 +215,7 @@ def explicit_cause(tables: Tables) -> sa.ColumnElement[Any]:
 
 
 def cause_of_failed_call(tables: Tables, number: int, step: int) -> sa.Select[Any]:
-    """Build the query for why a workflow step failed: the cause and reason of its first failed child task."""
+    """Build the query that finds a step's first failed child task, and reads why it failed."""
     steps = tables.steps
     inbox = tables.inbox
     tasks = tables.tasks

@@ -65,9 +65,9 @@ class TaskLeases(Leases[TaskRow, NamedTaskRow]):
         return {row.task_id: row for row in rows}
 
     def lock_latest(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock the given tasks and all their retries, and return the latest retry of each, keyed by the given id.
+        """Lock tasks and their retries. Map each task id to its latest retry, or to the task itself if it has none.
 
-        A task that was never retried is returned itself. Unknown ids are omitted.
+        Unknown ids are omitted.
         """
         latest = {}
         next_ids = {task_id: task_id for task_id in task_ids if is_text_key(task_id)}
@@ -107,10 +107,7 @@ def resume_refusal_reason(row: TaskRow, claim: Claim) -> str | None:
 
 
 def checked_resumable(row: NamedTaskRow | None, claim: Claim) -> NamedTaskRow:
-    """Return the task's row if a worker may continue with its claim, and raise Fenced if it may not.
-
-    It may continue even after its lease has expired, unless, for example, another worker has claimed the task.
-    """
+    """Return the task's row, or raise Fenced if the worker has lost the task. An expired lease alone is allowed."""
     if row is None:
         raise fenced(claim, UNKNOWN_TASK, None)
     if reason := resume_refusal_reason(row, claim):

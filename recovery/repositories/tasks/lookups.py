@@ -84,10 +84,10 @@ class LookupRepository(Repository):
         )
 
     def actor(self, task_id: str, by: Actor, *, may_be_recipient: bool = False) -> str | None:
-        """Check that a user may act on a task, and return the name to record for the action (clause 6.6).
+        """Check that a user may act on a task, and return the user's name for the journal (clause 6.6).
 
-        An authenticated user must be the task's sender or an operator, or Unauthorized is raised. Pass
-        `may_be_recipient=True` to also allow the recipient of the task's reply.
+        Raises Unauthorized if an authenticated user is neither the sender nor an operator. With
+        `may_be_recipient=True`, the reply's recipient is allowed too.
         """
         if not isinstance(by, AuthContext):
             return self.settings.acting_principal(by)

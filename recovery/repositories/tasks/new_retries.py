@@ -62,7 +62,7 @@ class NewRetryRepository(Repository):
     ) -> None:
         """Create a retry of each locked task, in the order given.
 
-        For the child tasks of a workflow, pass the workflow that will wait for the retries as `caller`.
+        When retrying a workflow's child tasks, pass that workflow as `caller`, so that it waits for the new tasks.
         """
         stored = self.lookups.stored_batch([row.task_id for row in rows])
         expiry_seconds = (
@@ -89,10 +89,7 @@ class NewRetryRepository(Repository):
                 self._continue_steps(plan, self.lookups.existing(messages[plan.task.number].task_id), retry)
 
     def continue_unblocked(self, numbers: Sequence[int]) -> None:
-        """Retry the unfinished child tasks of retried workflows that have just been unblocked.
-
-        Until now, each of these workflows had to wait for an earlier task with the same key.
-        """
+        """Continue retried workflows after they have waited for their key, by retrying their unfinished child tasks."""
         inbox = self.tables.inbox
         # This affects only retries, because no other task has steps before its first run.
         for number, calls in self.steps.last_calls(numbers).items():
@@ -102,14 +99,13 @@ class NewRetryRepository(Repository):
                 self._resume_calls(calls, Retry(), new)
 
     def continue_approved(self, new: StoredTaskRow) -> None:
-        """Retry the unfinished child tasks of a retried workflow, now that a person has approved the retry."""
+        """Continue a retried workflow after a person has approved it, by retrying its unfinished child tasks."""
         self.retry_calls(self.steps.last_calls([new.number]).get(new.number, []), Retry(), new)
 
     def _resume_calls(self, calls: Sequence[str], retry: Retry, new: StoredTaskRow) -> None:
-        """Retry the unfinished child tasks of a retried workflow.
+        """Continue a retried workflow by retrying its unfinished child tasks.
 
-        If an earlier run of the workflow needed a person's approval, ask for approval again instead. The child tasks
-        are then retried by `continue_approved()`.
+        If the workflow requires approval, this only asks for it. `continue_approved()` does the rest later.
         """
         questions = ApprovalQuestionRepository(self.unit)
         asked = questions.before_retry(new) if calls else None
@@ -154,7 +150,7 @@ class NewRetryRepository(Repository):
             self._cancel_recursively([call for calls in below.values() for call in calls], by)
 
     def _expiry_seconds(self, rows: Collection[StoredTaskRow]) -> dict[str, float]:
-        """Return how many seconds the retry of each task gets until its deadline by default, keyed by task id."""
+        """Map each task id to the default `expires_in` for its retry, in seconds."""
         first_ids = {row.task_id: first_task_id(row) for row in rows}
         earlier = [first_id for task_id, first_id in first_ids.items() if first_id != task_id]
         firsts = self.lookups.stored_batch(earlier) if earlier else {}
@@ -168,7 +164,7 @@ class NewRetryRepository(Repository):
         }
 
     def _call_expiry_seconds(self, calls: Collection[StoredTaskRow], new_caller: StoredTaskRow) -> dict[str, float]:
-        """Return how many seconds each retried child task of a workflow gets until its deadline, keyed by task id."""
+        """Map the id of each child task to the default `expires_in` for its retry, in seconds."""
         callers = self.lookups.stored_batch(list({str(call.caller_id) for call in calls}))
         # A call whose deadline was earlier than its caller's gets the same amount of time again. Any other call gets as
         # much time as the new caller.
@@ -180,7 +176,7 @@ class NewRetryRepository(Repository):
         }
 
     def _copy_checkpoints(self, new_ids: dict[int, str]) -> None:
-        """Copy the checkpoints of tasks to their retries, given a mapping from old task numbers to new task ids."""
+        """Copy each task's checkpoint to its retry. `new_ids` maps old task numbers to new task ids."""
         checkpoints = self.tables.checkpoints
         old = sa.select(checkpoints).where(is_among(checkpoints.c.number, "numbers", is_one=len(new_ids) == 1))
         rows = self.execute(old, **among_parameter("numbers", list(new_ids)))
@@ -211,7 +207,7 @@ class RetriedStepRepository(Repository):
         return calls
 
     def with_deleted_calls(self, numbers: Sequence[int]) -> set[int]:
-        """Return the numbers of the given workflows that cannot continue, because a child task was deleted."""
+        """Find the workflows that cannot continue because a child task was deleted. Return their task numbers."""
         steps = self.tables.steps
         inbox = self.tables.inbox
         root = sa.select(sa.func.coalesce(inbox.c.root, inbox.c.number)).where(inbox.c.number == steps.c.number)
@@ -232,10 +228,7 @@ class RetriedStepRepository(Repository):
         return bool(set(called.scalars()) - {None, *(row.task_id for row in chain)})
 
     def copy(self, plan: RetryPlan, new: int) -> None:
-        """Copy a workflow's recorded steps to the new task that retries it, so that the retry does not repeat them.
-
-        Unnamed cleanup steps that ran after the failed step are not copied, so that they can run again.
-        """
+        """Copy a workflow's stored steps to its retry, leaving out those that must run again."""
         steps = self.tables.steps
         # Steps up to the failed one keep their numbers. Later steps that the plan keeps get negative numbers.
         places = {number: -place for place, number in enumerate(plan.kept, 1)}

@@ -1,7 +1,7 @@
-"""Track the tasks that workers postponed during a pause (clause 4.17).
+"""Track the tasks that workers postpone while a function keeps failing (clause 4.17).
 
-When several tasks fail in a row, a worker pauses retries: it postpones most tasks that have failed before, instead of
-running them. `queue.unpause()` makes these tasks claimable again.
+Workers pause automatic retries so that an outage does not use up the tasks' attempts. `queue.unpause()` makes the
+postponed tasks claimable again.
 """
 
 from __future__ import annotations
@@ -21,13 +21,10 @@ from recovery.storage.schema import Tables, in_state
 
 
 class PutOffRepository(Repository):
-    """Ends the pause in retries that workers begin when several tasks fail in a row.
-
-    It makes the postponed tasks claimable again, and signals the workers to resume retrying.
-    """
+    """Resumes automatic retries after workers have paused them because of repeated failures."""
 
     def count_unpause(self, queue: str, by: str | None) -> None:
-        """Record that a queue was unpaused, by incrementing a counter that paused workers poll."""
+        """Tell a queue's workers to end their pause, by incrementing a counter that they poll."""
         journal = self.tables.journal
         key = {"number": 0, "subject": UNPAUSE + queue, "fence": 0}
         entry = {"owner": by or "", "reason": "", "claimed_at": NOW, "ended_at": NOW}
@@ -35,7 +32,7 @@ class PutOffRepository(Repository):
         self.execute(sa.update(journal).filter_by(**key).values(**entry, attempt=journal.c.attempt + 1))
 
     def free(self, queue: str) -> bool:
-        """Make a queue's tasks claimable now if a paused worker postponed them. Return False if there were none."""
+        """Make the tasks that were postponed during a pause claimable now. Return whether the queue had any."""
         tasks = self.tables.tasks
         numbers = sa.select(tasks.c.number).where(
             is_put_off(self.tables, Kind.FUNCTION_PAUSED), tasks.c.queue == queue, tasks.c.available_at > NOW_ONCE
@@ -54,7 +51,7 @@ class PutOffRepository(Repository):
         return tuple(Unpauses(queue, counts.get(UNPAUSE + queue, 0)) for queue in queues)
 
     def forget_previous(self, rows: Sequence[TaskRow]) -> None:
-        """Delete the journal entry about each task's previous postponement, so that only the latest one is kept."""
+        """Delete the journal entries that were written when these tasks were last postponed."""
         # A pause can last for days, so these entries would otherwise pile up. The tasks must be locked.
         journal = self.tables.journal
         previous = sa.delete(journal).where(
@@ -67,7 +64,7 @@ class PutOffRepository(Repository):
 
 
 def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
-    """Build a subquery for one column of the journal entry about a pending task's last attempt."""
+    """Build a subquery that reads a detail of a pending task's last attempt, such as `reason`, from the journal."""
     tasks = tables.tasks
     journal = tables.journal
     is_last = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.fence == tasks.c.fence)
@@ -75,9 +72,9 @@ def of_last_attempt(tables: Tables, column: str) -> sa.ScalarSelect[str]:
 
 
 def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
-    """Build the SQL condition that a task is pending because a worker released it without running it.
+    """Build the SQL condition that a worker has postponed a task instead of running it.
 
-    The worker must have released it for the given reason, such as `Kind.FUNCTION_PAUSED`.
+    `kind` is the worker's reason, such as `Kind.FUNCTION_PAUSED`.
     """
     was_given_back = in_state(tables.tasks, states.PENDING) & tables.tasks.c.last_error.is_not(None)
     return was_given_back & (of_last_attempt(tables, "kind") == str(kind))

@@ -71,8 +71,10 @@ class TaskRepository(PublicRepository):
     def resume(self, claim: Claim) -> Claim:
         """Renew a claim even if its lease has expired, and return a new claim. The old one becomes invalid.
 
-        Raises Fenced if the task has ended or another worker has since claimed it. Raises Busy if the task was put back
-        in its queue when the lease expired, and the queue has now reached its `running` limit.
+        Raises Fenced if the task has ended or another worker has since claimed it.
+
+        A task whose lease expired may already be back in its queue. In that case, this raises Busy if the queue is at
+        its `running` limit.
         """
         return self._units.write(lambda unit: ClaimRepository(unit).resume(claim), repeatable=True)
 
@@ -165,11 +167,12 @@ class TaskRepository(PublicRepository):
     def cancel(self, task_id: str, by: Actor = None, why: str | None = None, *, chain: bool = False) -> bool:
         """Cancel an open task. Return False if it is unknown, has ended, or has passed its deadline.
 
-        If the task was retried, this cancels the latest retry. A workflow's open calls (the child tasks that it waits
-        for) and questions are cancelled too. `by` and `why` record who cancelled the task and why.
+        If the task was retried, this cancels the latest retry. Cancelling a workflow also cancels the child tasks and
+        questions that it is waiting for. `by` and `why` record who cancelled the task and why.
 
-        Instead of a task id, you can pass the `message_id` that the task was sent with. It is looked up among the
-        messages sent by the `principal` setting, or by `by.principal` if `by` is an `AuthContext`.
+        Instead of a task id, you can pass the `message_id` that the task was sent with. This finds only your own
+        messages. You are identified by `by.principal` if `by` is an `AuthContext`, and otherwise by the `principal`
+        setting.
 
         With `chain=True`, all open descendants are also cancelled, even if the task itself has ended. The result is
         then True if any task was cancelled.
@@ -195,18 +198,19 @@ class TaskRepository(PublicRepository):
     ) -> Retried:
         """Retry a failed, cancelled or expired task as a new task.
 
-        The new task has the same payload, queue, priority and `max_attempts`. It keeps any delay that has not yet
-        passed. If the task or its latest retry is still open, nothing is changed and the result has `duplicate=True`.
+        The new task has the same payload, queue, priority and `max_attempts`. If the old task was scheduled to start
+        later, so is the new one. If the task or its latest retry is still open, nothing is changed and the result has
+        `duplicate=True`.
 
-        `expires_in` is the number of seconds until the new deadline. The default is 7 days, or the time that the
-        original task had if that is longer.
+        `expires_in` is the number of seconds until the new deadline. By default, the new task gets as much time as the
+        original, but at least 7 days.
 
         A workflow continues from the step where it failed. Pass `from_start=True` to discard the task's steps and
         checkpoint instead. The result's `warnings` describe work that may be repeated or skipped.
         `Queue.retry_warnings` reports them in advance.
 
-        `budget_usd` sets a new budget for the whole request (the root task and its descendants). Costs so far count
-        against it. It applies even if the task is open.
+        `budget_usd` sets a new budget for the whole request (the root task and its descendants). Money already spent
+        counts against it. The budget is changed even if the task is still open.
 
         Raises NotFound for an unknown id. Raises WrongState if the task is done or its budget is spent. A workflow's
         call or question also raises WrongState: retry the workflow instead.

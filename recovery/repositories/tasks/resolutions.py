@@ -32,10 +32,9 @@ class ResolutionRepository(Repository):
         self.retries = RetryRepository(unit)
 
     def resolve(self, task_id: str, result: str | None, by: Actor, why: str | None) -> Resolved:
-        """Let an operator settle an unsuccessful task by hand, by supplying its result as JSON.
+        """Let an operator supply the result of an unsuccessful task, as JSON.
 
-        If the result is None, the task is closed instead: it keeps its state, but is marked as dealt with, and bulk
-        retries skip it.
+        With `result=None`, the task is only marked as dealt with. It keeps its state, and bulk retries skip it.
         """
         name = self._checked_operator(by)
         reason = None if why is None else safe_text(why)
@@ -103,10 +102,9 @@ class ResolutionRepository(Repository):
         return [call.task.task_id for call in plan.failed_calls()]
 
     def _give_result(self, row: NamedTaskRow, result: str, by: str | None, why: str | None) -> str:
-        """Store an operator's result for a locked, unsuccessful task. Return the id of the new task that holds it.
+        """Store a result that an operator supplied for a locked task.
 
-        An ended task never changes, so the result is stored as a retry of it. That retry is created in the state
-        `done`, and never runs.
+        An ended task cannot change, so this creates a retry that is already `done`, and returns the retry's id.
         """
         old = self.lookups.existing(row.task_id)
         message = retried(old, EXPIRES_IN)

@@ -53,11 +53,11 @@ class RetryRepository(Repository):
         budget_usd: float | None = None,
         even_if_spent: bool = False,
     ) -> list[Retried | RecoveryError]:
-        """Retry tasks (clauses 5.8 and 5.9). For each task, return a `Retried` or the error that prevented the retry.
+        """Retry tasks. Return a `Retried` or an error for each (clauses 5.8 and 5.9).
 
-        - `is_bulk=True` refuses tasks that an operator has marked as dealt with (closed with `resolve`).
-        - `only_named=True` refuses a task that was already retried, if that retry has ended too. By default, an
-          unsuccessful retry would itself be retried, although its id was not given.
+        - `is_bulk=True` refuses tasks that an operator has closed with `resolve()`.
+        - `only_named=True` retries only the given tasks. By default, if a task's earlier retry has failed too, that
+          retry is run again.
         - `even_if_spent=True` allows tasks whose cost budget is spent.
         """
         actors = [self.lookups.actor(task_id, by) for task_id in task_ids]
@@ -110,10 +110,9 @@ class RetryRepository(Repository):
         return outcomes
 
     def lock_settled(self, task_ids: Sequence[str]) -> dict[str, NamedTaskRow]:
-        """Lock and return the latest retry of each task, keyed by the given id.
+        """Lock tasks, and bring their states up to date if a lease or deadline has expired.
 
-        A task that was never retried is returned itself. If a lease has expired or a deadline has passed, the task's
-        state is updated first, so the returned states are current.
+        Map each task id to its latest retry, or to the task itself if it has none.
         """
         latest = self.leases.lock_latest(task_ids)
         if overdue := {row.number: row for row in latest.values() if row.is_overdue()}:
@@ -124,10 +123,9 @@ class RetryRepository(Repository):
     def _requests_of(
         self, rows: Sequence[NamedTaskRow], budget_usd: float | None
     ) -> tuple[dict[int, int], dict[int, RequestCost]]:
-        """Look up the costs that are needed to check tasks against their budgets, and return two dicts.
+        """Look up how much the requests of these tasks have spent, in order to check their budgets.
 
-        A budget covers a whole tree of tasks. The first dict maps each task's number to the number of its tree's root
-        task. The second maps each root that has a budget to the total cost of its tree.
+        Return `{task number: root number}` and `{root number: cost}`. Costs are read only for requests with a budget.
         """
         budgets = BudgetRepository(self.unit)
         requests = budgets.requests_of([row.number for row in rows])
@@ -153,9 +151,9 @@ class RetryRepository(Repository):
 
 
 def bulk_refusal(task: MessageRow | Task, *, is_closed: bool, is_other: bool) -> WrongState | None:
-    """Return the error that explains why a bulk retry skips a task, or None if the task is not skipped.
+    """Return an error if a bulk retry must skip this task, or else None.
 
-    A task is skipped if an operator closed it, or if it was retried after the user selected it.
+    It skips tasks that an operator has marked as dealt with, and tasks that have been retried in the meantime.
     """
     if not (is_closed or is_other):
         return None

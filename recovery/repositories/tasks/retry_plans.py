@@ -81,23 +81,19 @@ class RetryPlan:
     """The task's done calls that no step refers to, because release 0.1.0 (schema 0011) deleted their steps."""
 
     def noted(self, kind: Note) -> set[int]:
-        """Return the numbers of the steps that the journal marks in the given way, for example as failed."""
+        """Return the numbers of the steps that have this kind of journal entry, such as `Note.FAILED`."""
         return {entry.fence for entry in self.entries if entry.subject == kind}
 
     @cached_property
     def resume_at(self) -> int:
-        """The number of the workflow step at which a retry resumes.
-
-        This is the step whose failure ended the workflow. If no step did, it is the last step.
-        """
+        """The number of the step at which a retry resumes: the step that made the workflow fail, or else its last."""
         return max(self.noted(Note.FAILED) or [0, *(row.step for row in self.steps)])
 
     @cached_property
     def anew(self) -> set[int]:
-        """The numbers of the workflow's cleanup steps that a retry discards, so that they can run again.
+        """The numbers of the cleanup steps that a retry discards, so that they can run again.
 
-        A cleanup step is one that ran in response to the failed step, for example to undo earlier work. It is not
-        discarded if the workflow gave it a name.
+        A cleanup step reacts to a failure, for example by refunding a payment after shipping has failed.
         """
         # Named steps are never included, because naming a step means that it must not run twice.
         named = {row.step for row in self.steps if row.name is not None}
@@ -105,17 +101,16 @@ class RetryPlan:
 
     @cached_property
     def kept(self) -> list[int]:
-        """The numbers of the steps after the failed step whose results a retry can reuse, in order.
+        """The numbers of the steps that ran after the failure and that a retry can reuse, in order.
 
-        For example, if a workflow took steps 1 to 4 and failed because of step 2, these are 3 and 4. Cleanup steps that
-        the retry discards are left out.
+        For example, if step 2 of 4 made the workflow fail, this is normally `[3, 4]`.
         """
         # Steps that earlier retries kept have negative numbers, and are included too.
         later = {row.step for row in self.steps if not 0 < row.step <= self.resume_at}
         return sorted(later - self.anew, key=step_order)
 
     def resumed_calls(self) -> list[str]:
-        """Return the ids of the child tasks in the workflow step at which a retry resumes."""
+        """Return the ids of the child tasks that belong to the step where a retry resumes."""
         return [row.called for row in self.steps if row.step == self.resume_at and row.called]
 
     def is_forgotten(self, step: int) -> bool:
@@ -132,9 +127,9 @@ class RetryPlan:
         return any(entry.subject == RESOLVE for entry in self.entries)
 
     def start_time(self) -> float | None:
-        """Return the task's scheduled start time, such as the end of a sleep, if a retry must also wait for it.
+        """Return the earliest time at which a retry may start, or None if it need not wait.
 
-        Returns None if the retry may start immediately.
+        For example, if a task was scheduled for noon and then cancelled, its retry also waits until noon.
         """
         attempts = [entry for entry in self.entries if entry.subject == TASK]
         # The retry inherits a start time that was set by a delay, a sleep or `Later`, but not one set by a backoff.
@@ -148,7 +143,7 @@ class RetryPlan:
             yield from call.walk()
 
     def failed_calls(self) -> list[RetryPlan]:
-        """Return the retry plans of the child tasks, at any depth, that originally caused the workflow to fail."""
+        """Trace a workflow's failure to the descendants that caused it, and return their retry plans."""
         failed = []
         for call in self.calls:
             if not call.from_start:
@@ -157,7 +152,7 @@ class RetryPlan:
         return failed
 
     def has_failed_for_a_call(self) -> bool:
-        """Return whether the workflow stopped at a step with a child task that did not succeed."""
+        """Return whether the workflow stopped at a step whose child task did not succeed."""
         return any(row.step == self.resume_at and row.state not in (None, states.DONE) for row in self.steps)
 
     def uncertain_calls(self) -> list[PlannedTaskRow]:
@@ -166,7 +161,7 @@ class RetryPlan:
         return [call for call in limited if call.attempts]
 
     def cancellers(self) -> set[str]:
-        """Return the names of everyone who cancelled the task, or any child task that a retry would repeat.
+        """Return who cancelled the work that a retry would restart, including child tasks.
 
         An anonymous cancellation appears as an empty string.
         """
@@ -175,7 +170,7 @@ class RetryPlan:
         return {entry.owner for entry in cancels if entry.kind != Kind.CASCADE}
 
     def refusal_for(self, principal: str) -> Unauthorized | None:
-        """Return an Unauthorized error if only an operator may retry this task, or None if its sender may too."""
+        """Check whether the sender may retry this task. Return None if so, or Unauthorized if it takes an operator."""
         # See clause 6.15. `principal` is the task's sender, and is not an operator.
         if self.task.state == states.HOP_LIMIT:
             reason = "The task has reached the hop or chain limit."
@@ -264,7 +259,7 @@ class RetryPlanRepository(Repository):
     # Plans are read in batches, with four queries per level of nested calls.
 
     def of_requests(self, task_ids: Sequence[str], *, from_start: bool = False) -> dict[str, RetryPlan]:
-        """Return the retry plan of each given task that can be retried, keyed by the given id.
+        """Map each task id to its retry plan, leaving out tasks that cannot be retried.
 
         If a task was already retried, the plan is for its latest retry.
         """
@@ -352,7 +347,7 @@ def has_ended_badly(row: TaskRow | PlannedTaskRow | Task) -> bool:
 
 
 def _rerun_calls(plan: RetryPlan) -> dict[str, bool]:
-    """Find the child tasks that a retry would run again. Map each one's id to True if it would start from scratch."""
+    """Return the child tasks that a retry would run again, as `{task_id: starts_from_scratch}`."""
     return {
         row.called: plan.is_forgotten(row.step)
         for row in plan.steps

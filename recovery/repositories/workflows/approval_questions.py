@@ -1,7 +1,7 @@
 """Store and find the questions that ask a person to approve a task.
 
-Each question is stored as a child of the task that needs approval. It is not a workflow step, so a retry does not copy
-it. A journal entry of the task records the question's id (as `reason`) and the person asked (as `owner`).
+Such a question is a child task but not a workflow step, so a retry does not copy it. The task's journal links to it:
+`reason` has the question's id, and `owner` has the person asked.
 """
 
 from __future__ import annotations
@@ -50,10 +50,7 @@ class ApprovalQuestionRepository(Repository):
         return None if entry is None or question is None else Asked(entry, question)
 
     def before_retry(self, task: StoredTaskRow) -> Asked | None:
-        """Given a task that is a retry, return the latest approval question of the earlier tasks that it repeats.
-
-        Returns None if they had no such question, or if the task is not a retry.
-        """
+        """Return the last approval question from before the task was retried, or None if there is none."""
         lookups = LookupRepository(self.unit)
         while (earlier := lookups.stored(retried_task_id(task.message_id) or "")) is not None:
             if (asked := self.latest(earlier.number)) is not None:
@@ -69,7 +66,7 @@ class ApprovalQuestionRepository(Repository):
         return any(entry.subject == TASK and entry.fence not in questions for entry in entries)
 
     def _has_run_before_retry(self, task: StoredTaskRow) -> bool:
-        """Given a task that is a retry, return whether a worker may have run any earlier task that it repeats."""
+        """Return whether a worker may have run the task before it was retried."""
         # After a database restore, or if an earlier task was purged, this cannot be determined, so assume that one ran.
         if JournalEntryRepository(self.unit).last_restore() is not None:
             return True

@@ -66,9 +66,9 @@ class ApprovalRepository(Repository):
         return Decision(states.RUNNING, self._as_approval(question))
 
     def last_approval(self, task_id: str) -> Approval | None:
-        """Return the latest approval of a task, even if it is no longer valid. Return None if there is none.
+        """Return a task's latest approval, whether still valid or not, or None.
 
-        If the task is a retry and has no approval of its own, return the approval of the task that it repeats.
+        An approval from before the task was retried counts too.
         """
         task = self.lookups.stored(task_id)
         for asked in () if task is None else (self.questions.latest(task.number), self.questions.before_retry(task)):
@@ -134,10 +134,7 @@ class ApprovalRepository(Repository):
         return Decision(state, reason=reason)
 
     def _running_task(self, claim: Claim) -> StoredTaskRow:
-        """Return the row of a claimed task, after making sure that its state is `running`.
-
-        The state may have changed because the worker's lease expired. In that case, the worker gets a new lease.
-        """
+        """Return a claimed task's row. If the task is no longer running because its lease expired, resume it first."""
         task = self.lookups.existing(claim.task_id)
         if task.state == states.RUNNING:
             return task

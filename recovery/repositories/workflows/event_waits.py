@@ -29,10 +29,7 @@ class EventRow(NumberedRow):
 
 
 def lock_names(event_ids: Iterable[str]) -> set[str]:
-    """Return the lock name for each of these event ids.
-
-    Events have no lock table of their own. An event is locked by locking a row with this name in the `task_keys` table.
-    """
+    """Return the names under which these events are locked. Events borrow the `task_keys` table for their locks."""
     # The queue part is empty, which no real queue name can be, so these names never collide with a task's key.
     return {SEPARATOR + event_id for event_id in event_ids}
 
@@ -49,10 +46,9 @@ class EventWaitRepository(Repository):
         keys.forget_free(keys.lock(lock_names(event_ids)))
 
     def start(self, number: int, wait: NewMessage, event_ids: Sequence[str]) -> InitialState:
-        """Register that a workflow is waiting for any one of the given events.
+        """Start waiting for any one of these events, and return the initial state of the wait.
 
-        The wait is stored as a child task of the workflow, and this returns the child's initial state. The state is
-        `done` if one of the events was already emitted. Otherwise it is `blocked` until one arrives.
+        The state is `done` if an event has already arrived, and otherwise `blocked`.
         """
         self.lock(event_ids)
         stored = _events(self.tables.inbox, is_one=len(event_ids) == 1)
@@ -75,10 +71,9 @@ class EventWaitRepository(Repository):
 
 
 def awaited_in(messages: Iterable[NewMessage], queue: str) -> set[str]:
-    """Return the names of the locks that a workflow step needs before it starts to wait for events.
+    """Return the lock names of the events that a step will wait for, if any.
 
-    `messages` are the child tasks that the step creates, and `queue` is the workflow's queue. The set is empty if the
-    step does not wait for an event.
+    Pass the messages that the step sends, and the workflow's queue.
     """
     return lock_names(event_id for message in messages for event_id in awaited_ids(message, queue))
 

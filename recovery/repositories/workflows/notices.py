@@ -1,8 +1,7 @@
-"""Store and claim notices, which tell a person that there is a new question for them to answer.
+"""Store and claim notices, which tell a person that they have a new question to answer.
 
-A dispatcher, the process that delivers the replies of tasks, delivers notices in the same way. It also creates them,
-when it finds an open question that has none. This covers questions from workers of older releases too. A person gets no
-notices unless a dispatcher is running for them.
+A dispatcher creates a notice for each open question, and delivers it like a reply. This works for questions from older
+workers too. A person gets notices only if a dispatcher is running for them.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class OpenQuestionRow(NumberedRow):
 
 
 class NoticeLeases(ReplyLeases):
-    """Applies the locking and lease logic for delivering replies to the table of question notifications."""
+    """Locks and leases the notifications about questions, in the same way as replies."""
 
     subject = NOTICE
     id_prefix = NOTICE_PREFIX
@@ -58,7 +57,7 @@ class NoticeRepository(Repository):
 
     @property
     def deliveries(self) -> DeliveryRepository:
-        """The repository that renews the leases of claimed notifications and stores their delivery outcomes."""
+        """The repository that tracks the delivery of these notifications."""
         return DeliveryRepository(NoticeLeases(self.unit))
 
     def questions_without_notice(self, recipients: Sequence[str]) -> list[OpenQuestionRow]:
@@ -79,7 +78,7 @@ class NoticeRepository(Repository):
             self.execute(insert.values(question._asdict()))
 
     def claim(self, owner: str, recipients: Sequence[str], page_url: str) -> Delivery | None:
-        """Claim the oldest question notification that is ready for these recipients, or return None."""
+        """Claim the next notification to deliver to any of these recipients, or return None."""
         checked_text(owner, "owner")
         deliveries = self.deliveries
         tasks = self.tables.tasks
@@ -165,7 +164,7 @@ def _notice_matches_question(tables: Tables) -> sa.ColumnElement[bool]:
 
 @cache
 def _claimable(notices: sa.Table) -> sa.Select[Any]:
-    """Build the query that locks the oldest claimable question notifications for one recipient."""
+    """Build the query that locks the next notifications to deliver to one recipient."""
     is_wanted = notices.c.recipient == sa.bindparam("recipient", type_=sa.Text)
     rows = claimable_rows(notices, NoticeLeases.open_states, (notices.c.available_at,), is_wanted)
     return sa.select(*rows.c["number", "available_at", "fence", "attempts"], NOW.label("now"))

@@ -101,10 +101,7 @@ class QuestionRepository(Repository):
         return None
 
     def _is_awaited(self, call: TaskRow | None) -> bool:
-        """Return whether a question's answer is still needed: neither its workflow nor any parent workflow has ended.
-
-        This also locks those workflows.
-        """
+        """Lock all the workflows that depend on a question, and return whether they are all still open."""
         # The call's own state is not enough, because a cancelled task's calls are only cancelled in a later
         # transaction.
         callers = CallerRepository(self.unit)

@@ -33,8 +33,7 @@ WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 class StepRepository(Repository):
     """Reads and stores workflow steps.
 
-    A worker can still store a step after its lease has expired, so that steps are not lost during an outage. This is
-    allowed until the worker has lost the task, for example because the task ended or was claimed again (clause 4.4).
+    An expired lease alone does not stop a worker from storing a step, so an outage loses no steps (clause 4.4).
     """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:
@@ -59,10 +58,9 @@ class StepRepository(Repository):
         return [StepItem(*row) for row in rows]
 
     def begin_once(self, claim: Claim, step: NewStep) -> str | None:
-        """Record that a workflow is about to run the function of a `once()` step.
+        """Record that a `once()` step is about to run, and return None.
 
-        Normally returns None. If the cost budget is spent, records nothing and returns a failure message. Raises Fenced
-        if the worker has lost the task, for example because another worker has claimed it since.
+        If the cost budget is spent, return a failure message instead. Raises Fenced if the worker has lost the task.
         """
         row = checked_resumable(TaskLeases(self.unit).lock_one(claim.task_id), claim)
         budgets = BudgetRepository(self.unit)
@@ -74,13 +72,11 @@ class StepRepository(Repository):
         return None
 
     def add_once(self, claim: Claim, step: NewStep) -> Fenced | None:
-        """Store the result of a workflow's `once()` step, even if the task has ended in the meantime (clause 11.6).
+        """Store the result of a `once()` step, even if the task has just ended (clause 11.6). It is safe to repeat.
 
-        If the worker has lost the task, this returns a Fenced error instead of raising it, because raising would roll
-        back what was just stored. The caller should commit, and then raise the error.
+        If the worker has lost the task, Fenced is returned, because raising it would roll back. Commit, then raise it.
 
-        Storing the same result again changes nothing. Raises StepRefused if the step is out of order or conflicts with
-        a stored step.
+        Raises StepRefused if the step is out of order or conflicts with a stored step.
         """
         row = TaskLeases(self.unit).lock_one(claim.task_id)
         if row is None:
@@ -132,7 +128,7 @@ class StepRepository(Repository):
             self.update(self.tables.tasks, [row], attempts=1)
 
     def _is_latest_claim(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Return whether a claim is the task's most recent one, and the task has not been retried since."""
+        """Return True if nobody has claimed or retried the task since this claim."""
         # If so, nothing depends on the stored steps yet, so it is safe to add another. A result from `resolve` is
         # stored as a retry, so it counts too.
         return (
@@ -146,7 +142,7 @@ class StepRepository(Repository):
         return row.is_last_attempt(claim) and step.repeats(self.items(row.number, step.number))
 
     def _was_claimed(self, row: NamedTaskRow, claim: Claim) -> bool:
-        """Return whether the task's history shows a claim by this worker, as a check that the claim is not forged."""
+        """Return whether this worker has ever claimed the task."""
         # This stops a client from using a forged claim to flag somebody else's task as needing attention.
         entries = JournalEntryRepository(self.unit).of_message(row.number)
         return claim.owner in (row.owner, *(entry.owner for entry in entries if entry.subject == TASK))

@@ -78,11 +78,7 @@ class SuspensionRepository(Repository):
             StepNoteRepository(self.unit).add(row, [StepNote(step.number, Note.SAME_EVENT)])
 
     def _with_final_ids(self, row: StoredTaskRow, step: NewStep) -> NewStep:
-        """Return a workflow step with the message ids under which its child tasks will be stored.
-
-        The step arrives with default ids. They are replaced only if the step has a name, or if it asks a question and
-        the database has been restored from a backup.
-        """
+        """Choose the final message ids for a step's child tasks, and return the updated step."""
         journal = JournalEntryRepository(self.unit)
         restore = journal.last_restore() if step.kind is StepKind.ASK else None
         if step.name is None and restore is None:
@@ -97,10 +93,7 @@ class SuspensionRepository(Repository):
         return replace(step, messages=messages)
 
     def _id_prefixes(self, row: StoredTaskRow, step: NewStep) -> Iterator[str]:
-        """Yield prefixes for the message ids of a workflow step's child tasks, until the caller finds an unused one.
-
-        An unnamed step has only one prefix.
-        """
+        """Yield candidate prefixes for the message ids of a step's child tasks. Use the first one that is free."""
         if step.name is None:
             yield f"{row.task_id}:{step.number}"
             return
@@ -110,9 +103,9 @@ class SuspensionRepository(Repository):
         yield from (f"{prefix}-{count}" for count in itertools.count(2))
 
     def _reuse_kept_step(self, row: IdentifiedTaskRow, step: NewStep, kept: int) -> str:
-        """Let a retried workflow reuse a step that it took before the retry, instead of starting the step again.
+        """Let a retried workflow reuse a step from its earlier run. Return the workflow's new state.
 
-        Any of the step's child tasks that did not finish are retried. Returns the workflow's new state.
+        The step's unsuccessful child tasks are retried.
         """
         items = self.steps.items(row.number, kept)
         if not items or items[0].kind != step.kind:
@@ -162,10 +155,7 @@ class SuspensionRepository(Repository):
         return self._end_run(row, step, states.SUSPENDED if is_waiting else states.PENDING, row.now)
 
     def _end_run(self, row: TaskRow, step: NewStep, state: str, available_at: float) -> str:
-        """Release a workflow from its worker after a step, and put it in the given state, which is also returned.
-
-        This clears the workflow's lease and resets its attempt count.
-        """
+        """End a workflow's claim so that it can wait, and reset its attempt count. Store and return `state`."""
         cleared: dict[str, Any] = {"lease_until": None, "last_error": None, "isolated_at": None, "attempts": 0}
         self.update(self.tables.tasks, [row], state=state, available_at=available_at, resumes=NOT_RESUMABLE, **cleared)
         kind = Kind.SUSPENDED if state == states.SUSPENDED else Kind.SLEPT
