@@ -39,7 +39,7 @@ def current_values(variables: Variables) -> dict[str, str] | None:
 
 
 def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:
-    """Set each context variable to the value that a message carried for it. Skip variables without a value."""
+    """Restore the sender's context variables from a message's `values`. Variables not listed there are unchanged."""
     for variable in variables:
         if values and variable.name in values:
             variable.set(values[variable.name])

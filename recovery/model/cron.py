@@ -36,10 +36,9 @@ DAY_SECONDS: Final = 86_400
 
 
 class Field(NamedTuple):
-    """Describes one of the five fields of a cron expression, such as the minute or the month.
+    """One of the five fields of a cron expression.
 
-    `values` is the allowed range, and `names` has their aliases, such as `jan`. `period` is the time after which the
-    values repeat.
+    For example, the month field has the `values` 1 to 12, the `names` `jan` to `dec`, and a `period` of one year.
     """
 
     title: str
@@ -49,7 +48,7 @@ class Field(NamedTuple):
     names: tuple[str, ...] = ()
 
     def number(self, word: str) -> int | None:
-        """Parse a number or a name such as `mon`, or return None if it is invalid here. Weekday 7 means Sunday."""
+        """Parse one value of this cron field, such as `5` or `mon`, or return None if invalid. Weekday 7 is Sunday."""
         if word.lower() in self.names:
             return self.values[self.names.index(word.lower())]
         value = int(word) if re.fullmatch("[0-9]+", word) else None
@@ -95,10 +94,10 @@ class Elapsed(NamedTuple):
 
 
 class Cron:
-    """A parsed cron expression in a time zone. The constructor raises InvalidEnvelope if either is invalid.
+    """Computes when a cron expression fires in a time zone. Times are seconds since the epoch.
 
-    Firing times are seconds since the epoch, and fall on whole minutes. `expression` is the normalized form to store,
-    which workers of every release can parse.
+    The constructor raises InvalidEnvelope for an invalid expression or zone. Store the `expression` attribute instead
+    of the user's text, because it is normalized so that older releases can parse it.
     """
 
     time_format = "%H:%M"
@@ -168,7 +167,10 @@ class Cron:
         raise InvalidEnvelope("cron matches no day in the next 50 years. Check its days and months.", field="cron")
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Summarize the firing times that have passed, starting at a given firing time."""
+        """Count the schedule's firing times from `first` to `now`, and find the last two.
+
+        `first` must itself be a firing time.
+        """
         times = self._between(first, now)
         earlier = len(times) - 1
         if earlier == COUNTED_MAX:

@@ -64,10 +64,7 @@ def exact_span(text: str) -> Fraction | None:
 
 
 def ago(seconds: float) -> str:
-    """Format a duration as a whole number of one unit, such as `5 min` or `90 s`.
-
-    The largest unit that gives a number of at least 2 is used.
-    """
+    """Format a duration roughly, in a single unit, such as `90 s`, `5 min` or `3 d`."""
     for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit}"
@@ -75,7 +72,7 @@ def ago(seconds: float) -> str:
 
 
 def span(seconds: float) -> str:
-    """Format a duration like `ago`, but with more precision below ten seconds, such as `250 ms` or `1.5 s`."""
+    """Format a duration, keeping fractions of a second if it is short: `250 ms`, `1.5 s` or `5 min`."""
     if 0 < seconds < 10:
         return f"{seconds * 1000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s"
     return ago(seconds)

@@ -252,7 +252,7 @@ class TaskFunction(Generic[C, P, R]):
             return getattr(source, name)
 
     def __reduce__(self) -> str | tuple[Any, ...]:
-        """Pickle and copy this object by name, like a function, or by value if it cannot be found by its name."""
+        """Pickle this object by its importable name, like a function. If it has no such name, pickle its attributes."""
         name = getattr(self, "__qualname__", "")
         named = reduce(
             lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(self.__module__)
@@ -499,9 +499,9 @@ def _checked_sender(sender: Sender | None) -> Sender:
 
 
 class _RejectingReader(Reader):
-    """A `Reader` that rejects every value. It is used for an optional parameter whose type JSON cannot represent.
+    """Rejects any value that is sent for a parameter whose type has no JSON form.
 
-    Such a parameter is allowed only on a decorated function, because the decorator may supply the argument.
+    A task function may still have such a parameter, as an optional one for a decorator to fill in.
     """
 
     def __init__(self, reason: str) -> None:

@@ -17,9 +17,9 @@ PREFIX: Final = "@every "
 
 
 class Interval:
-    """The firing times of an `every=` schedule: each multiple of the interval since the epoch.
+    """Computes when an `every=` schedule fires, with the same interface as `Cron`.
 
-    It has the same interface as `Cron`.
+    Intervals are counted from the Unix epoch, so `every=3600` fires on the hour in UTC.
     """
 
     zone = "UTC"
@@ -46,7 +46,7 @@ class Interval:
         return float((moment // self.seconds + 1) * self.seconds)
 
     def elapsed(self, first: float, now: float) -> Elapsed:
-        """Return the last two firing times from `first` up to `now`, and how many firing times precede the last one."""
+        """Count the schedule's firing times from `first` to `now`, and find the last two."""
         latest = self.next_after(now) - self.seconds
         return Elapsed(latest, max(first, latest - self.seconds), round((latest - first) / self.seconds))
 

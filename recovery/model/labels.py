@@ -63,10 +63,7 @@ def label(task: Task | Claim) -> str:
 
 
 def quoted_label(task: Task) -> str:
-    """Return a task's label, quoted for display in a terminal.
-
-    A message id gets shell quoting, so that it can be pasted into a command. Other text is quoted for reading.
-    """
+    """Return a task's label, quoted for display in a terminal. Message ids get shell quoting, for easy pasting."""
     text = label(task)
     if task.title is None and (subject := _subject(task)) is not None:
         return text if _has_generated_id(task) else f"{printable(subject)} {in_quotes(task.message_id)}"
@@ -123,10 +120,7 @@ def logged_name(task: Named) -> str:
 
 
 def _subject(task: Task | Claim) -> str | None:
-    """Return the task's function name, such as `export()`, or None if it has none and no webhook created it.
-
-    For a task that a webhook created, return the event's name, such as `issues.opened` (clause 14.3).
-    """
+    """Return the name of a task's function (`export()`) or webhook event (`issues.opened`), or else None."""
     if task.function is not None:
         return f"{task.function}()"
     payload = task.payload if isinstance(task.payload, dict) else {}
@@ -141,10 +135,9 @@ def _has_generated_id(task: Named) -> bool:
 
 
 def requests_of(tasks: Sequence[Task], find: Callable[[str], Task | None]) -> dict[str, str]:
-    """Map the id of each child task to the display name of the top-level task that it descends from.
+    """Return `{child task id: label of its root task}`, to show which request each task belongs to.
 
-    `find` looks up a top-level task that is not in `tasks`. A child is omitted if that task is not found, or if its
-    payload is hidden from the current user.
+    `find` looks up a root that is not in `tasks`. Roots that are missing or hidden from the user are left out.
     """
     roots = {task.task_id: task.root for task in tasks if task.parent and task.root}
     listed = {task.task_id: task for task in tasks}

@@ -28,7 +28,10 @@ class Log:
     at: float = 0.0
 
     def after(self, end: int) -> str:
-        """Return the output after the given character offset, except any that was already discarded."""
+        """Return the stored output that follows the first `end` characters ever logged.
+
+        Output that was already discarded is left out.
+        """
         return self.output[max(0, len(self.output) - (self.end - end)) :]
 
     def progress_line(self) -> str:

@@ -1,7 +1,10 @@
-"""The declarations of message options, used by validation, fingerprints, retries, the service and its client.
+"""Declare the options of a message, such as `priority`, in one place for the whole library.
 
-To add an option, declare it here, add it to the classes in `messages` and to `Queue.send`, and add a column with the
-same name to the inbox or tasks table.
+To add an option:
+
+- Declare it here.
+- Add it to the classes in `messages` and to `Queue.send`.
+- Add a column with the same name to the inbox or tasks table.
 """
 
 from __future__ import annotations
@@ -139,9 +142,9 @@ def checked_options(envelope: object, attempts_max: int) -> dict[str, Any]:
 
 
 def replacing_alternatives(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the given options, with None added for each option that conflicts with one of them.
+    """Prepare message options to override earlier ones, by setting their alternatives to None.
 
-    For example, `deadline` adds `expires_in=None`. Merging the result into earlier options then clears `expires_in`.
+    For example, a message cannot have both `deadline` and `expires_in`, so passing `deadline` adds `expires_in=None`.
     """
     cleared = {name: None for pair in DURATION_OF.items() if not options.keys().isdisjoint(pair) for name in pair}
     return {**cleared, **options}

@@ -16,8 +16,8 @@ HOLD_SECONDS_MAX: Final = 3_600.0
 class QueueLimit:
     """The limits of a queue, as set by `Queue.limit`.
 
-    `held_until` is set while the queue is on hold because a handler raised `Postponed(everywhere=True)`. If no further
-    task can start now, `reason` says why.
+    - `held_until`: set while a handler has paused the queue for all workers, by raising `Postponed(everywhere=True)`.
+    - `reason`: set if no further task can start now, and says why.
     """
 
     rate: str | None = None

@@ -28,10 +28,9 @@ NAME_BYTES_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Skip:
-    """A series of `count` consecutive times at which a schedule should have created a task, but did not.
+    """A period in which a schedule skipped `count` runs in a row.
 
-    `reason` is `missed` if the times passed before the schedule could fire, or `overlap` if its previous task was still
-    open.
+    `reason` is `missed` if the schedule could not fire in time, or `overlap` if its previous task was still open.
     """
 
     first_at: float
@@ -46,14 +45,14 @@ class Schedule:
     """A message that is sent on a schedule. Times are seconds since the epoch.
 
     - `cron`: the cron expression, or a text such as `@every 90s` for an interval.
-    - `every`: the seconds of an interval.
+    - `every`: the interval in seconds, if the schedule uses one.
     - `options`: the message's options that differ from their defaults, except for `title`.
     - `paused`: who paused the schedule, and why. A paused schedule has no `next_at`.
     - `last_at`: the latest scheduled time that created a task.
     - `skipped`: how many scheduled times created no task.
     - `skips`: the last ten periods in which scheduled times were skipped, each with its reason.
     - `error`: why the schedule cannot fire.
-    - `question`: the id of an open question that the last task is waiting for, which holds up the next task.
+    - `question`: the id of an unanswered question that holds up the last task, and therefore the next one.
     """
 
     name: str

@@ -42,9 +42,9 @@ def _is_secret(name: object, value: object) -> bool:
 
 
 def has_argument(payload: Any, wanted: str) -> bool:
-    """Return whether any value in a payload, at any depth, equals the search text `wanted`. Secrets never match.
+    """Return whether a payload matches a search for a value (`7`) or for a field and its value (`user_id=7`).
 
-    A search text such as `user_id=7` also matches a field with that name and value.
+    Nested values are searched too. Secrets never match.
     """
     named = NAMED_VALUE.fullmatch(wanted)
     pending: list[tuple[str | None, Any]] = [(None, payload)]
@@ -62,7 +62,7 @@ def has_argument(payload: Any, wanted: str) -> bool:
 
 
 def search_substring(wanted: str) -> str:
-    """Return the text that a payload's JSON must contain in order to match a search by argument.
+    """Return the text to look for in stored payloads when a user searches tasks, such as `7` for `user_id=7`.
 
     SQL uses it as a quick filter before the exact check in `has_argument`.
     """

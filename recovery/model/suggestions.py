@@ -47,7 +47,7 @@ def suggested_app() -> str | None:
 
 
 def for_this_database(sentence: str) -> str:
-    """Add the current database options, such as `--url`, to the suggested command at the end of a sentence."""
+    """If a sentence ends with a suggested `recovery` command, add the options for this database, such as `--url`."""
     # The sentence was written by another process, so it lacks the options of the running command.
     return re.sub(r"\brecovery ([a-z]+) ([0-9a-f]{12})$", lambda match: suggested(match[1], match[2]), sentence)
 

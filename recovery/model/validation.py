@@ -42,7 +42,7 @@ _NOT_STORABLE: Final = re.compile(r"[\x00\ud800-\udfff]")
 
 
 def checked_text(value: object, field: str) -> str:
-    """Validate and return a text key: a string of 1 to 128 bytes without control characters (clause 2.2).
+    """Validate and return a name or id: a string of 1 to 128 bytes without control characters (clause 2.2).
 
     Raises InvalidEnvelope.
     """
@@ -155,8 +155,8 @@ def without_models(value: object, field: str, *, is_payload: bool = False) -> An
 def _check_json(value: object, field: str, bytes_max: int) -> bool:
     """Validate the types, size and depth of a JSON value. Raises InvalidEnvelope.
 
-    Return True if the value contains a pydantic model or a dataclass. The caller must then convert it and validate
-    again.
+    Stop early and return True on finding a pydantic model or a dataclass. The caller must convert those to JSON, and
+    then validate again.
     """
     level: list[object] = [value]
     count = 0

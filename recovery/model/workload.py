@@ -10,7 +10,7 @@ from recovery.model.messages import WorkerSlots, WorkerStatus
 
 @dataclass(frozen=True, slots=True)
 class QueueFlow:
-    """The number of tasks that became claimable and that ended in one queue during the last minute.
+    """One queue's traffic in the last minute: how many tasks became claimable, and how many ended.
 
     - `slots`: the total slots of the live workers that serve the queue. None if a worker does not report its slots.
     - `busy_slots`: how many of those slots are running a task from any queue. None whenever `slots` is None.
@@ -45,8 +45,9 @@ class FunctionStats:
 class Workload:
     """Recent statistics for each active queue and each task function.
 
-    `functions` is sorted by failures and then by successes, highest first. `deleted_early` lists the queues in which
-    tasks were deleted because of the `keep` option. The counts of done tasks exclude those tasks.
+    - `functions`: sorted by most failures, then by most successes.
+    - `deleted_early`: the queues whose counts of done tasks are too low, because some tasks were sent with a short
+      retention period (`keep=`) and are already deleted.
     """
 
     as_of: float
@@ -56,7 +57,7 @@ class Workload:
 
 
 def deleted_early_note(queues: Iterable[str]) -> str:
-    """Return a footnote explaining that the counts exclude tasks that the `keep` option has deleted."""
+    """Return a footnote for statistics, saying that tasks already deleted under a short retention are not counted."""
     return f"Counts leave out the done tasks that keep has deleted in {', '.join(map(repr, queues))}."
 
 

@@ -24,9 +24,9 @@ def checked_template(template: object, option: str = "title") -> str:
 
 
 def checked_key_template(template: object, option: str) -> str:
-    """Validate and return a webhook's template, such as `issue-{issue.number}`, for a task's `key` or an event's name.
+    """Validate and return a template such as `issue-{issue.number}`. Raises InvalidEnvelope.
 
-    Raises InvalidEnvelope if the template is malformed, or if its result would always be too long.
+    Webhooks use such templates to build task keys and event names, so the expanded text has a length limit.
     """
     text = checked_template(template, option)
     if not is_text_key(_filled(text, lambda _: "0")):
@@ -51,7 +51,7 @@ def title_of(template: str | None, body: Any) -> str | None:
 
 
 def text_key_of(template: str, body: Any, option: str) -> str:
-    """Fill in a template, such as `issue-{issue.number}`, from a webhook's body to get a task's `key` or an event name.
+    """Build a task key or an event name from a template, such as `issue-{issue.number}`, and a webhook's JSON body.
 
     Raises InvalidEnvelope if a field is missing or the result is invalid. The error does not quote the body.
     """

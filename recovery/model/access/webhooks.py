@@ -40,11 +40,14 @@ class RefusedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class Webhook:
-    """An HTTP endpoint that turns signed requests from another system into tasks or events.
+    """An HTTP endpoint that turns signed HTTP requests from another system into tasks or events.
 
-    These go to the queue `to`, with the webhook's `name` as their sender. `refused` lists the deliveries that were
-    refused in the last 3 days, newest first. See `Queue.create_webhook` for the other fields. Only that method fills in
-    `secret`.
+    - `name`: the webhook's name, which is also the sender of its tasks and events.
+    - `to`: the queue that receives them.
+    - `refused`: the deliveries that were refused in the last 3 days, newest first.
+    - `secret`: set only in the result of `Queue.create_webhook`.
+
+    See `Queue.create_webhook` for the other fields.
     """
 
     name: str
@@ -127,15 +130,14 @@ def default_secret(kind: str, replaced: Webhook | None) -> str | None:
 
 
 def limits_of(webhook: Webhook) -> dict[str, Any]:
-    """Return the webhook's `budget_usd` and `expires_in` options for its tasks, omitting any that are not set."""
+    """Return the limits that a webhook puts on its tasks: `budget_usd` and `expires_in`, if they are set."""
     return {name: value for name in LIMITS if (value := getattr(webhook, name)) is not None}
 
 
 def task_options(webhook: Webhook, event: Event) -> dict[str, Any]:
-    """Return the options (title, key, budget and expiry) of the task that a webhook delivery creates.
+    """Return the title, key, budget and expiry for a task that a webhook creates.
 
-    Raises InvalidEnvelope if the webhook's `key` is a template, such as `issue-{issue.number}`, that cannot be filled
-    in from the delivery's body.
+    Raises InvalidEnvelope if no valid key can be built from the received JSON body.
     """
     key = None if webhook.key is None else text_key_of(webhook.key, event.body, "key")
     return limits_of(webhook) | {"title": title_of(webhook.title, event.body), "key": key}

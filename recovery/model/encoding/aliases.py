@@ -34,9 +34,9 @@ def has_aliases(kind: Any, seen: set[type] | None = None) -> bool:
 
 
 def with_input_names(value: Any, kind: Any) -> Any:
-    """Return a copy of a JSON value with its keys renamed to the names that pydantic expects for the given type.
+    """Rename the keys in a copy of a JSON value, so that pydantic can parse it as the type `kind`.
 
-    A field's key is not renamed if the value already has that field under a name that pydantic accepts.
+    This is needed when pydantic writes a field under one alias but reads it under another.
     """
     origin = get_origin(kind)
     arguments = get_args(kind)
@@ -55,7 +55,7 @@ def with_input_names(value: Any, kind: Any) -> Any:
 
 
 def attribute_names(kind: type) -> dict[str, str]:
-    """Map each input and output name of a class's fields to the field's attribute name."""
+    """Map the JSON keys of a model to its attribute names, such as `userId` to `user_id`."""
     return {key: field.name for field in _fields(kind) for key in (field.output_name, *field.input_names)}
 
 
@@ -77,7 +77,7 @@ def _renamed(value: Any, kind: type) -> Any:
 
 
 def _match_score(value: Any, kind: Any) -> int:
-    """Score how well a JSON value matches one member type of a union. A higher score is a better match."""
+    """Score how well a JSON value fits a type, to choose between the types of a union. Higher is better."""
     origin = get_origin(kind)
     if origin is Annotated:
         return _match_score(value, get_args(kind)[0])

@@ -98,10 +98,7 @@ class Reader:
 
 
 def serialize_by_class(value: Any) -> Any:
-    """Convert a value to JSON data with pydantic, using the value's own class in place of a type annotation.
-
-    If that fails, or the data cannot be parsed back to an equal value, return the original value.
-    """
+    """Convert a value to JSON data with pydantic. If it cannot be converted without loss, return it unchanged."""
     try:
         reader = _reader_of(type(value))  # type: ignore[arg-type]
         plain = value if reader is None else reader.dump(value)
@@ -111,9 +108,9 @@ def serialize_by_class(value: Any) -> Any:
 
 
 def lost_field(model: Any, plain: Any) -> str | None:
-    """Name the part of a model that changes when it is written to JSON and read back, or return None if none does.
+    """Check that a model survives a JSON round trip, and return None if it does.
 
-    The result is a phrase for an error message, such as `its field price`.
+    Otherwise, name the part that changed, for use in an error message: `its field price`.
     """
     try:
         canonical_json(plain).encode()
@@ -195,7 +192,7 @@ def _keys_as_parameters(annotation: Any) -> list[inspect.Parameter]:
 
 
 def _without_qualifiers(hint: Any) -> tuple[Any, set[str]]:
-    """Split the annotation of a TypedDict key into its type and the names of its qualifiers, such as `NotRequired`."""
+    """Split an annotation such as `NotRequired[int]` into `int` and `{"NotRequired"}`."""
     if (form := _form_name(hint)) not in ("Required", "NotRequired", "ReadOnly", "Annotated"):
         return hint, set()
     inner, *metadata = get_args(hint)
@@ -204,7 +201,10 @@ def _without_qualifiers(hint: Any) -> tuple[Any, set[str]]:
 
 
 def _form_name(annotation: Any) -> str:
-    """Return the name of an annotation's origin, such as `Unpack`, whether it is from typing or typing_extensions."""
+    """Return the outer name of a generic annotation, such as `"Unpack"` for `Unpack[Options]`.
+
+    Comparing names works for both typing and typing_extensions.
+    """
     return getattr(get_origin(annotation), "__name__", "")
 
 
@@ -264,10 +264,9 @@ def _new_adapter(annotation: Any) -> Any:
 
 
 def _adapter_with_dates(annotation: Any) -> Any:
-    """Build a substitute for pydantic's `TypeAdapter` that works in tests that fake the clock with freezegun.
+    """Build a substitute for pydantic's `TypeAdapter`, which may not recognize dates while freezegun fakes the clock.
 
-    freezegun can stop pydantic from recognizing date and datetime fields. Return None if the type has no such
-    unrecognized field, or if pydantic does not support the type.
+    Return None if a substitute would not help with this type.
     """
     import pydantic
     from pydantic_core import SchemaSerializer, SchemaValidator

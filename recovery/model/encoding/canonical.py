@@ -45,7 +45,7 @@ def retry_id(sender: str, task_id_before: str) -> str:
 
 
 def retry_message_id(task_id_before: str, message_id: str) -> str:
-    """Build the message id for a retry, from the id of the retried task and the original message id."""
+    """Build the message id for a manual retry, by prefixing the original message id with the old task's id."""
     return f"{RETRY_PREFIX}{task_id_before}:{own_message_id(message_id)}"
 
 
@@ -77,8 +77,8 @@ def fingerprint(payload: str, fields: Mapping[str, object]) -> str:
 def reply_payload(task_id: str, state: str, result: str, **chain: str | None) -> str:
     """Build the payload of a reply as canonical JSON (clauses 7.1 and 7.4).
 
-    The task's result, or its failure reason, must already be canonical JSON. The optional keyword arguments are the
-    task ids `retry_of` and `root`.
+    `result` is the task's result or failure reason, already as canonical JSON. `chain` adds the ids of related tasks,
+    such as `root=...`.
     """
     others = "".join(f'"{name}":"{chain[name]}",' for name in sorted(chain) if chain[name] is not None)
     return f'{{"kind":"result","result":{result},{others}"status":"{state}","task_id":"{task_id}"}}'

@@ -15,10 +15,9 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Loss(Enum):
-    """The ways in which a value can lose information in a JSON round trip, and still compare equal to the original.
+    """A detail that is lost when a value is sent as JSON, although `==` shows no difference.
 
-    For example, a datetime keeps its UTC offset but loses its time zone. Each member's value is the warning to show to
-    the user.
+    For example, a datetime keeps its UTC offset but loses its time zone. The enum's values are the warning texts.
     """
 
     ZONE = "loses its time zone, and keeps only the offset. If you need the zone, send its name too"
@@ -27,9 +26,10 @@ class Loss(Enum):
 
 
 class Change(NamedTuple):
-    """A difference between the sent and the received value, at a path such as `.lines[2].price`.
+    """One way in which a value changed when it was converted to JSON and back.
 
-    If `loss` is None, the values are unequal. Otherwise they compare equal, but some information was lost.
+    `path` says where, such as `.lines[2].price`. `loss` is set only for a minor change that `==` does not detect, such
+    as a dropped time zone.
     """
 
     path: str
@@ -39,7 +39,7 @@ class Change(NamedTuple):
 
 
 def changes(sent: Any, arrived: Any) -> Iterator[Change]:
-    """Compare the sent and the received value recursively, and yield a `Change` for each innermost difference."""
+    """Compare a value before and after its JSON round trip, and yield each difference, at any depth."""
     if sent is arrived:
         return
     if (members := _members(sent, arrived)) is not None:
@@ -56,14 +56,14 @@ def changes(sent: Any, arrived: Any) -> Iterator[Change]:
 
 
 def first_difference(sent: Any, arrived: Any) -> Change | None:
-    """Return the first `Change` in which the sent and the received value are unequal, or None if they are equal."""
+    """Return the first difference between two values, or None. Ignore minor losses, such as a dropped time zone."""
     return next((change for change in changes(sent, arrived) if change.loss is None), None)
 
 
 def located(value: Any, location: Iterable[int | str]) -> tuple[str, Any]:
-    """Look up a nested value by a sequence of indexes, keys and field names. Return its path as text, and the value.
+    """Follow a path such as `["lines", 2]` into a nested value. Return the path as text, and the item found there.
 
-    Indexes, keys and names that do not exist are skipped.
+    Parts of the path that do not exist are skipped.
     """
     path = ""
     for step in location:

@@ -24,10 +24,7 @@ from recovery.model.messages import Envelope, Message
 
 
 def is_model(value: object) -> bool:
-    """Return whether a value is a pydantic model or dataclass instance that should be converted to JSON.
-
-    This library's own `Message` and `Envelope` are excluded, so that returning one from a handler is an error.
-    """
+    """Return whether a value is a pydantic model or dataclass instance, other than a `Message` or an `Envelope`."""
     kind = type(value)
     # Returning a message from a handler must raise an error. The author meant to send it, and would not notice if it
     # were stored as the result instead.
@@ -47,7 +44,7 @@ class Conversion:
         self._values_left = values_max
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = False) -> Any:
-        """Return a copy of a value with its pydantic models and dataclasses converted to JSON values, `levels` deep."""
+        """Return a copy of a value with its models and dataclasses converted to JSON. `levels` limits the nesting."""
         plain = self._converted(value, levels, in_dataclass)
         if self._must_arrive and not in_dataclass and plain is not value and is_model(value):
             self._check_round_trip(value, plain)
@@ -126,10 +123,9 @@ class Conversion:
 
 
 class LooseConversion(Conversion):
-    """A `Conversion` to JSON values that accepts more types than its base class.
+    """A JSON converter that also accepts any sequence or mapping, non-string keys, and subclasses of basic types.
 
-    It also converts any sequence or mapping, non-string keys, and subclasses of str, int or float. The original types
-    are lost, unless the receiving function has type annotations that restore them.
+    For example, a deque becomes a list. The receiving function needs a type annotation to get a deque back.
     """
 
     def plain(self, value: Any, levels: int, *, in_dataclass: bool = True) -> Any:

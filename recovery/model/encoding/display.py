@@ -46,7 +46,7 @@ def one_line(text: str | None) -> str:
 
 
 def quoted_text(text: str) -> str:
-    """Quote and escape a text for display. Unlike `repr`, this keeps no-break spaces and joiners unescaped."""
+    """Quote and escape a text like `repr`, but keep the characters of ordinary writing, such as no-break spaces."""
     quote = '"' if "'" in text and '"' not in text else "'"
     return quote + printable(text.replace("\\", "\\\\").replace(quote, f"\\{quote}")) + quote
 
@@ -57,7 +57,7 @@ def _escape_match(match: re.Match[str]) -> str:
 
 
 def _is_needed_by_script(match: re.Match[str]) -> bool:
-    """Return whether a run of invisible characters is needed by the surrounding writing system, such as Arabic."""
+    """Return whether the matched invisible characters belong in the text, like direction marks in Arabic."""
     text = match.string
     (start, end) = match.span()
     if end - start > _INVISIBLE_RUN_MAX:

@@ -11,9 +11,9 @@ from recovery.model.validation import is_text_key
 
 
 def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the fields of a JSON value that were dropped when it was parsed into an object.
+    """Yield each field that is in the JSON data `plain`, but is missing from the parsed object `value`.
 
-    Each item has the field's name, its JSON value, and the object that lacks it.
+    Each item is `(name, JSON value, the object that lacks the field)`.
     """
     if getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
@@ -36,7 +36,7 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
 
 
 def restore_dropped_keys(plain: Any, value: Any) -> bool:
-    """Put the keys that a `TypedDict` does not declare back into a parsed value. Return whether there were any."""
+    """Restore the extra keys that were dropped when a `TypedDict` was parsed. Return whether there were any."""
     dropped = [(name, item, owner) for name, item, owner in dropped_fields(plain, value) if _has_text_keys(owner)]
     for name, item, owner in dropped:
         owner[name] = item

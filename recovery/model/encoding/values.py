@@ -23,9 +23,9 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 def plain_argument(
     value: Any, reader: Reader, name: str, function_name: str, *, keeps_keys: bool
 ) -> tuple[Any, list[Change]]:
-    """Convert an argument to a JSON value. Raises InvalidEnvelope unless the worker would get back an equal value.
+    """Return an argument as a JSON value, with a list of minor losses to warn about, such as a dropped time zone.
 
-    Also return a list of minor losses, such as a dropped time zone, so that the caller can warn about them.
+    Raises InvalidEnvelope if the worker could not restore an equal value.
     """
     subject = f"The argument {name} of {function_name}"
     # Convert the value like a dataclass field. If that is not valid JSON, pydantic serializes it by its annotation.
@@ -47,10 +47,9 @@ def plain_argument(
 
 
 def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
-    """Return whether an argument that does not match its type annotation can still be sent, with a warning.
+    """Return whether `check_arguments="warn"` may send an argument that does not match its type annotation.
 
-    This is for `check_arguments="warn"`. The value must survive a JSON round trip unchanged, and the mismatch must not
-    be one that makes a worker postpone the task.
+    The value must survive a JSON round trip unchanged.
     """
     try:
         plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))

@@ -82,7 +82,7 @@ BUDGET: Final = Rule(partial(checked_usd, low=BUDGET_USD_MIN), COST.schema | {"m
 
 
 def run_of_handler(task_id: str, first_fence: int) -> str:
-    """Return the id under which the costs of one run of a Python handler are recorded."""
+    """Return an id for one run of a Python handler, to record what that run costs."""
     return f"{task_id}:{first_fence}"
 
 

@@ -72,7 +72,7 @@ class StoredMessage(Protocol):
 
 
 class StoredTask(StoredMessage, Protocol):
-    """The columns of a stored task and its message that are needed to create a child task or a retry."""
+    """The columns of a stored task that are needed to retry it or to create a child task."""
 
     number: int
     parent: int | None
@@ -142,7 +142,7 @@ class NewMessage(Options):
 
 
 def checked_message(envelope: Envelope, auth: AuthContext, settings: Limits) -> NewMessage:
-    """Check that the user or client in `auth` may send an envelope, then validate and encode the envelope.
+    """Check that the sender is authorized, then validate and encode the message.
 
     Raises Unauthorized or InvalidEnvelope.
     """
@@ -178,7 +178,7 @@ def message_from(sender: str | None, to: str, payload: Payload | None, settings:
 
 
 def listed_message(message: Message, field_name: str, settings: Limits) -> NewMessage:
-    """Validate and encode one `Message` from a list argument. `field_name` names that argument in errors."""
+    """Validate and encode one `Message` of a batch. Errors refer to the batch as `field_name`."""
     if type(message) is not Message:
         raise InvalidEnvelope(f"{field_name} must contain only Message objects.", field=field_name)
     fields = {name.name: getattr(message, name.name) for name in dataclasses.fields(message)}
@@ -243,9 +243,9 @@ def following_messages(then: Sequence[Message], task_id: str, settings: Limits) 
 
 
 def make_child(message: NewMessage, parent: StoredTask) -> NewMessage:
-    """Return a copy of a message that records `parent` as the task that sent it.
+    """Return a copy of a message as a child of the task `parent`.
 
-    Unless the message sets its own, the copy inherits the parent's trace context and context variables.
+    By default, the child inherits the parent's trace context and context variables.
     """
     check_no_budget(message)
     child = replace(message, parent=parent, traceparent=message.traceparent or parent.traceparent)
@@ -274,10 +274,7 @@ def _recipient(envelope: Envelope) -> str | None:
 
 
 def _fingerprint_fields(message: NewMessage) -> dict[str, object]:
-    """Return the message fields, other than the payload, that make up its fingerprint (clause 2.11).
-
-    Most optional fields are included only if they differ from their defaults.
-    """
+    """Return the fields that are hashed together with the payload to recognize a duplicate message (clause 2.11)."""
     identity = {name: value for name, value in message.changed_options().items() if OPTIONS[name].is_content}
     identity.update(kind="task", sender=message.sender, message_id=message.message_id)
     identity.update(hops=message.hops, max_attempts=message.max_attempts)

@@ -37,7 +37,7 @@ class ApprovalRequirement:
 class Decision:
     """The result of checking whether a claimed task is approved to run.
 
-    If `approval` is None, the task must not run and the claim has ended. `state` is then the task's new state.
+    If `approval` is None, the worker no longer has the claim and must not run the task.
     """
 
     state: str
@@ -56,9 +56,9 @@ def check_approval_options(person: object, valid_seconds: object) -> None:
 
 
 def question_place(task_id: str, fence: int) -> str:
-    """Return the unique part of the message id for the question that asks a person to approve a task.
+    """Return the string from which an approval question's id is derived.
 
-    It includes the claim's fencing token, so each claim that asks for approval creates a new question.
+    The string includes the fence, so each claim that needs approval gets a new question.
     """
     # The id cannot collide with a step's id, and senders cannot forge it, because its prefix is reserved.
     return f"{task_id}:approval-{fence}:0"

@@ -32,10 +32,10 @@ def function_name(function: object) -> str:
 
 
 def hash_arguments(call: partial[Any]) -> str:
-    """Return a hash of a function call's arguments. Compute it before the call, which may mutate them.
+    """Hash a function call's arguments. Do this before the call, which may mutate them.
 
-    If the arguments include SQLAlchemy rows, the result also contains a second hash that uses their primary keys. That
-    hash stays the same when a row's other columns change between two runs.
+    A SQLAlchemy row can change between runs. If the call uses any rows, the result therefore includes a second hash,
+    which looks only at their tables and primary keys.
     """
     values = {str(place): value for place, value in (*enumerate(call.args), *call.keywords.items())}
     owner = getattr(call.func, "__self__", None)
@@ -54,20 +54,18 @@ def hash_arguments(call: partial[Any]) -> str:
 
 
 def hashes_in(arguments: str) -> list[str]:
-    """Split a result of `hash_arguments` into a list of its hashes.
+    """Split the string from `hash_arguments` into its one or two hashes.
 
-    The first is the hash of the argument values. If the arguments include SQLAlchemy rows, a second hash follows, which
-    identifies the rows by primary key.
+    The first covers the argument values. The optional second identifies SQLAlchemy rows by primary key.
     """
     start, *others = arguments.split(HASH_DELIMITER)
     return [start + others[1], others[0]] if len(others) == 2 else [arguments]
 
 
 def comparable(stored: str | None, current: str) -> tuple[str | None, str]:
-    """Return the argument hashes of a stored step and the current step, choosing the same kind of hash for both.
+    """Pick the two hashes to compare when checking whether a step's arguments have changed.
 
-    If both steps have a hash that identifies SQLAlchemy rows by primary key, those are returned. Otherwise the hashes
-    of the argument values are.
+    Prefer the hashes that identify SQLAlchemy rows by primary key, if both `stored` and `current` include one.
     """
     if stored is None:
         return None, hashes_in(current)[0]
@@ -83,20 +81,18 @@ def hashes_differ(stored: str | None, current: str | None) -> bool:
 
 
 def is_complete(arguments: str | None) -> bool:
-    """Return whether an argument hash exists and covers all of the function's inputs.
+    """Return whether a hash from `hash_arguments` covers all of the function's inputs.
 
-    It does not if, for example, an argument cannot be converted to JSON, or the function has no arguments and reads its
-    inputs from a closure.
+    For example, a hash cannot cover an argument that has no JSON form.
     """
     return arguments is not None and not arguments.endswith(INCOMPLETE)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CallTarget:
-    """Identifies a function call in `task.once` by the function's code and the Python objects that it uses.
+    """Tells apart `once` steps that have the same arguments, such as `alice.notify()` and `bob.notify()`.
 
-    This tells apart calls whose argument hashes are equal, such as `alice.notify()` and `bob.notify()`. It relies on
-    `id()`, so it is valid only during one run of the handler.
+    It compares Python objects by `id()`, so it is valid only during one run of the handler.
     """
 
     code: object
@@ -104,10 +100,6 @@ class CallTarget:
 
     @classmethod
     def of(cls, call: partial[Any]) -> CallTarget:
-        """Build the `CallTarget` of a call.
-
-        For a call without arguments, the objects that it uses are the function's closure and defaults, or its `self`.
-        """
         function = inspect.unwrap(call.func) if inspect.isfunction(call.func) else call.func
         code = getattr(function, "__code__", None)
         # A call with arguments gets a unique placeholder object, so it never counts as the same as another call. Even
@@ -127,11 +119,7 @@ def as_json(value: object, field: str) -> Any:
 
 
 def type_name(value: object) -> str:
-    """Return the name of a value's type, for an error message.
-
-    If the value contains an item that cannot be converted to JSON, also name that type, as in `list (with bytes in
-    it)`.
-    """
+    """Name a value's type for an error message, with any non-JSON type inside it: `list (with bytes in it)`."""
     name = type(value).__name__
     plain = (str, int, float, bool, type(None), list, dict)
     try:
@@ -184,7 +172,7 @@ def _encoded(value: object, conversion: Conversion) -> str | None:
 
 
 def _implicit_inputs(function: Callable[..., Any]) -> list[object]:
-    """Return the objects that a function can access without arguments: its closure and defaults, or its `self`."""
+    """Return a function's inputs other than its arguments: closure variables, default values or `self`."""
     function = function if inspect.ismethod(function) else inspect.unwrap(function)
     if inspect.isfunction(function):
         defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())

@@ -1,7 +1,7 @@
-"""Encode events, and the `wait_for` steps that wait for them (section 18 of the contract).
+"""Encode events and `wait_for` steps (section 18 of the contract).
 
-An event is stored as a task that is done from the start. A `wait_for` step is stored as a child task that no worker
-claims. That child task finishes when a matching event arrives.
+Both are stored as tasks that no worker runs. An event is `done` as soon as it is stored. A `wait_for` step becomes
+`done` when its event arrives.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ def wait_payload(names: str | Sequence[str], sender: str) -> dict[str, Any]:
 
 
 def wait_content(payload: dict[str, Any]) -> str:
-    """Return the string by which a replay recognizes a `wait_for` step, such as `HASH:paid or cancelled`.
+    """Return the string that identifies a `wait_for` step in a replay.
 
-    `payload` comes from `wait_payload`, and names the awaited events and their sender. `HASH` is its hash.
+    For a step that awaits the event `paid`, this is `PAYLOAD_HASH:paid`.
     """
     target = " or ".join(payload[AWAITED_KEY])
     return f"{canonical.content_hash(canonical.canonical_json(payload))}:{target}"
 
 
 def awaited_ids(message: NewMessage, queue: str | None = None) -> list[str]:
-    """Return the task ids of the events that a `wait_for` message waits for, or an empty list for other messages."""
+    """Return the task ids of the events that a `wait_for` step awaits. For any other message, the list is empty."""
     if message.max_attempts != QUESTION_ATTEMPTS:
         return []
     payload = json.loads(message.payload)

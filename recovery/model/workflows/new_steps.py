@@ -34,7 +34,7 @@ class StepRefused(InvalidEnvelope):
 
 
 def limit_reached(problem: str, setting: str, limit: int) -> StepRefused:
-    """Build the error for a step that exceeds a configured limit. Its message names the setting to raise."""
+    """Build the error for a step that exceeds a limit. It tells the user which setting to increase."""
     remedy = f"Raise {setting} (--{setting.replace('_', '-')}), then retry the task."
     return StepRefused(f"{problem} {remedy}", field="step", limit=limit)
 
@@ -76,9 +76,9 @@ def ask_step(task_id: str, number: int, message: Message, settings: Limits) -> N
 
 
 def question_at(place: str, message: Message, settings: Limits) -> NewMessage:
-    """Encode the message for a question or a `wait_for` step, and mark it as a task that no worker runs.
+    """Encode a question or a `wait_for` step as a task that no worker will claim.
 
-    Its message id and task id are derived from `place`, a string such as `TASK:STEP:ITEM`.
+    `place` identifies the step, so that the same step always gets the same task id.
     """
     return replace(_call(message, place, settings), max_attempts=QUESTION_ATTEMPTS)
 
@@ -141,8 +141,8 @@ def _call(message: Message, place: str, settings: Limits) -> NewMessage:
 
 
 def with_step_ids(call: NewMessage, place: str) -> NewMessage:
-    """Return a copy of a child task's message, with its message id and task id derived from `place`.
+    """Return a copy of a child task's message, with ids that are the same in every replay.
 
-    `place` is a string such as `TASK:STEP:ITEM`, so the same step always produces the same ids.
+    The ids are derived from `place`, a string that identifies the workflow step.
     """
     return replace(call, message_id=CALL_PREFIX + place, task_id=make_task_id(call.sender, CALL_PREFIX + place))

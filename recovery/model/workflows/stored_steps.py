@@ -1,6 +1,6 @@
-"""Match the steps that a handler requests with its stored steps during a replay (clauses 11.2, 11.21 to 11.25).
+"""Recognize the steps that a workflow has already taken, so that a replay does not repeat them.
 
-This module does not access the database.
+See clauses 11.2 and 11.21 to 11.25 of the contract.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ Items = list[StepItem]
 
 
 class Mismatch(Exception):
-    """Raised when the step that a handler requests does not match the stored steps.
+    """Raised when a workflow takes a step that conflicts with the steps stored by its earlier runs.
 
-    `summary` is safe to log, because it does not contain step names. `details` may contain them.
+    `summary` is safe to log. `details` is not, because it may contain step names.
     """
 
     def __init__(self, summary: str, details: str) -> None:
@@ -39,11 +39,11 @@ class Mismatch(Exception):
 
 @dataclass(eq=False)
 class WantedStep:
-    """A workflow step that a handler requests, before it is matched with the stored steps.
+    """A step that a workflow is about to take. An earlier run may already have stored it.
 
-    - `build`: a callback that encodes it as a new step, if no stored step matches.
-    - `targets`: the queues that it calls, the person that it asks, or the function that it runs.
-    - `may_change`: if True, it matches a stored step by name even if the payloads or arguments differ.
+    - `build`: a callback that prepares the step for storage, if it turns out to be new.
+    - `targets`: the queues to call, the person to ask, or the function to run.
+    - `may_change`: reuse a stored step of the same name, even if its payloads or arguments differ.
     """
 
     kind: StepKind
@@ -59,10 +59,7 @@ class WantedStep:
 
     @cached_property
     def contents(self) -> list[str]:
-        """The strings that must equal those of a stored step for the two to match.
-
-        For example, a step that starts child tasks has one `PAYLOAD_HASH:QUEUE` string for each of them.
-        """
+        """The strings that identify this step in a replay, such as `PAYLOAD_HASH:QUEUE` for each child task."""
         # This is computed lazily, because encoding takes time and memory.
         return self.read_contents()
 
@@ -73,24 +70,19 @@ class WantedStep:
     def has_content_of(self, items: Items) -> bool:
         """Return whether a stored step does the same work as this one, such as sending the same payload to a queue.
 
-        The kind of step, the queues, person or function, and the payloads must all be equal. The arguments of a `once`
-        step are not compared.
+        For a `once` step, this compares the function name but not the arguments.
         """
         return self.has_targets_of(items) and [item.content for item in items] == self.contents
 
     def has_other_arguments(self, items: Items) -> bool:
-        """Return whether this is a `once` step whose argument hash differs from the stored step's.
-
-        If either hash is missing, the result is False.
-        """
+        """Return whether this is a `once` step whose arguments are known to differ from the stored step's."""
         return hashes_differ(items[0].arguments, self.arguments) if self.kind is StepKind.ONCE else False
 
 
 class StoredSteps:
-    """The steps that a workflow stored in earlier runs, to be matched with the steps that it requests in this run.
+    """The steps from a workflow's earlier runs. A replay looks up each step here, to avoid repeating it.
 
-    A workflow's handler starts from the top in each run. A stored step is "reached" once the handler has requested it
-    again. `notes` collects what the worker should record about the steps, such as changed arguments.
+    `notes` collects findings for the worker to record, such as "step 3 now has other arguments".
     """
 
     def __init__(self, items: Iterable[StepItem]) -> None:
@@ -112,10 +104,10 @@ class StoredSteps:
         self.notes: list[StepNote] = []
 
     def reach(self, wanted: WantedStep, *, is_cleanup: bool = False) -> Items:
-        """Find the stored step that matches the step that the handler requests, and mark it as reached in this run.
+        """Look up a step among those that earlier runs stored, and mark it as replayed.
 
-        Return the stored step as a list of `StepItem`s: one for each child task, or a single one if it has none. The
-        list is empty if the step is new. Raises Mismatch if it conflicts with the stored steps.
+        Return its stored records, or an empty list if the step is new. Raises Mismatch if it conflicts with a stored
+        step.
         """
         number = self._find_unnamed(wanted) if wanted.name is None else self._find_named(wanted, wanted.name)
         items = [] if number is None else self.take(number)
@@ -129,11 +121,7 @@ class StoredSteps:
         return items
 
     def reach_end(self) -> None:
-        """Add warnings to `notes` for the steps of earlier runs that this run skipped.
-
-        Call this after the handler returns. It covers steps without a name, and cleanup steps, which an earlier run
-        took while handling an exception.
-        """
+        """Record warnings about the steps that this run unexpectedly skipped. Call this after the handler returns."""
         self.notes += (StepNote(number, Note.NOT_REACHED) for number in self.unreached())
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in self._forgotten.values())
         self._note_skipped_cleanups()
@@ -144,10 +132,7 @@ class StoredSteps:
         self.notes += (StepNote(number, Note.CLEANUP_SKIPPED) for number in skipped)
 
     def _note_if_incomparable(self, wanted: WantedStep, subject: CallTarget, items: Items) -> None:
-        """Record a warning if a replay could confuse this `once` step with an earlier one.
-
-        This happens when the two steps can be distinguished only by their order.
-        """
+        """Record a warning if two `once` steps look so alike that a replay could mix up their results."""
         function = (wanted.targets[0], subject.code)
         arguments = wanted.arguments or ""
         for hashed in hashes_in(arguments):
@@ -158,7 +143,7 @@ class StoredSteps:
             self._incomparable.setdefault((*function, hashed), (items[0].step, subject))
 
     def take(self, number: int) -> Items:
-        """Mark the stored step with this number as reached in this run, and return its `StepItem` records."""
+        """Mark a stored step as replayed, and return its records."""
         self._unnamed.pop(number, None)
         first, *_ = items = self._ahead.pop(number)
         if self._forgotten:
@@ -167,16 +152,16 @@ class StoredSteps:
         return items
 
     def unreached(self) -> list[int]:
-        """Return the numbers of the stored steps that have no name and that this run has not requested yet.
+        """Return the numbers of the unnamed steps that have not been replayed yet.
 
-        Steps with a name are left out, because new code is allowed to drop them.
+        Named steps do not count, because a newer version of the workflow is allowed to skip them.
         """
         return [number for number in self._ahead if self._name_of(number) is None]
 
     def ahead(self) -> list[int]:
-        """Return the numbers of the stored steps, named or not, that this run has not requested yet.
+        """Return the numbers of the stored steps that have not been replayed yet.
 
-        Negative numbers are left out. They mark steps that a retry has set aside for possible reuse.
+        This omits steps with negative numbers, which are saved results from before a manual retry.
         """
         return [number for number in self._ahead if number > 0]
 
@@ -197,9 +182,9 @@ class StoredSteps:
         return number
 
     def _find_renamed(self, wanted: WantedStep) -> int | None:
-        """Return the number of a stored step that matches the requested one except that it has a name, or None.
+        """Match an unnamed step to an identical one that was stored with a name. Return its number, or None.
 
-        This happens when a deploy that added step names is rolled back. The old code must not repeat those steps.
+        This keeps steps from running twice if a deploy adds step names and is then rolled back.
         """
         if self._used_names or not self._by_name:
             return None
@@ -228,10 +213,10 @@ class StoredSteps:
         return number
 
     def _adopt(self, wanted: WantedStep, name: str) -> int | None:
-        """Handle a step whose name is not stored yet, for example because a deploy has added names to existing steps.
+        """Match a named step to one that was stored before the workflow's code gave it a name.
 
-        If the next stored step without a name is the same step, give it this name and return its number. If it is a
-        different step, raise Mismatch. Return None if the requested step is new.
+        Return the stored step's number, or None if the step is new. Raises Mismatch if the next unnamed step in the
+        stored order does different work.
         """
         if (number := next(iter(self._unnamed), None)) is None:
             if (kept := self._find_kept(wanted)) is None:
@@ -262,9 +247,9 @@ class StoredSteps:
                 return
 
     def _find_kept(self, wanted: WantedStep) -> int | None:
-        """Return the number of a matching step that ran before the task was retried and can be reused, or None.
+        """Find an unnamed step from before a manual retry whose result `wanted` can reuse.
 
-        A retry sets such steps aside under negative numbers. Only those without a name are searched.
+        Return its number, which is negative for such steps, or None.
         """
         for number, items in self._ahead.items():
             if number > 0 or items[0].name or not wanted.has_content_of(items) or wanted.has_other_arguments(items):
