@@ -31,8 +31,8 @@ MARGIN_SECONDS: Final = 0.01
 class Chores:
     """Runs periodic maintenance for a worker or the HTTP service.
 
-    It stores the cron schedules of task functions, and fires all schedules when they are due. Once a minute, it also
-    cancels orphaned child tasks, and wakes suspended tasks that have nothing left to wait for.
+    It stores cron schedules, and sends scheduled tasks on time. Once a minute, it also cancels orphaned child tasks,
+    and wakes suspended tasks that have nothing left to wait for.
     """
 
     fires_schedules = True
@@ -75,9 +75,9 @@ class Chores:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Run periodic maintenance in a background thread during a `with` block.
+        """Send any scheduled tasks that are due, then run maintenance in a background thread during a `with` block.
 
-        Due schedules are fired first. In a test with a `ManualClock`, no thread is started.
+        In a test with a `ManualClock`, no thread is started.
         """
         self.fire_if_due()
         if self._clock is not None:
@@ -109,10 +109,7 @@ class Chores:
             self.purge()
 
     def _delete_between_firings(self, has_ended: threading.Event) -> None:
-        """Delete the ended tasks whose `keep` time has expired, without delaying scheduled tasks.
-
-        Whenever a schedule is due, the deletion pauses so that the schedule's task can be sent.
-        """
+        """Delete ended tasks that are past their retention period (`keep`), taking breaks to send scheduled tasks."""
         while not has_ended.is_set() and self._now() < self.sweep_at:
             seconds = min(max(self._fire_at - self._now(), MARGIN_SECONDS), PURGE_SECONDS_MAX)
             until = time.monotonic() + seconds
@@ -136,7 +133,7 @@ class Chores:
 
     @untraced()
     def delete_early(self, seconds_max: float = PURGE_SECONDS_MAX) -> None:
-        """Delete ended tasks whose `keep` option has expired, spending at most a few seconds."""
+        """Spend up to `seconds_max` deleting ended tasks that are past their own retention period (`keep`)."""
         if self._queue.runtime.is_service:
             return
         until = time.monotonic() + seconds_max

@@ -77,10 +77,9 @@ class DeclaredSchedules:
         self.every_seconds = RENAMED_SECONDS if any(function.aliases for function in scheduled) else math.inf
 
     def store(self) -> None:
-        """Update the schedules in the database to match the `cron=` options of this worker's task functions.
+        """Store the schedules that task functions declare with `cron=`, overwriting any manual changes.
 
-        This reverts any manual changes to those schedules. If a schedule is locked, the others are still updated, and
-        then Busy is raised.
+        If a schedule is locked, store the others first and then raise Busy.
         """
         runtime = self._queue.runtime
         if not self._own_names or not isinstance(runtime, DatabaseRuntime):

@@ -1,4 +1,4 @@
-"""Check at a worker's start that the time limits of its task functions can be met (clauses 4.19 and 8.22)."""
+"""Startup checks for the expiry and retention options of task functions (clauses 4.19 and 8.22)."""
 
 from __future__ import annotations
 
@@ -37,10 +37,9 @@ def check_deadlines(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> N
 
 
 def check_keep(queue: Queue, routes: Sequence[Route | FunctionRoutes]) -> None:
-    """Raise Misconfigured if a task function asks to keep its ended tasks for longer than the queue keeps any task.
+    """Raise Misconfigured if a task function's retention period (`keep`) exceeds the `retention_seconds` setting.
 
-    This compares the function's `keep` option with the `retention_seconds` setting. If `keep` were longer, every
-    attempt to send one of the function's tasks would fail.
+    Sending a task to such a function would always fail.
     """
     if queue.runtime.is_service:
         return

@@ -1,4 +1,4 @@
-"""The dispatcher, which delivers replies and notices of open questions to a receiver."""
+"""The dispatcher, which delivers replies and notifies people of the questions that await their answer."""
 
 from __future__ import annotations
 
@@ -25,14 +25,15 @@ QUESTIONS_SECONDS: Final = PAUSE_SECONDS / 2
 
 
 class Dispatcher(Loop):
-    """Delivers replies, the records of how tasks ended, by passing each one to `receiver`.
+    """Delivers replies from the outbox by passing each one to `receiver`.
 
-    Each reply is addressed to a name, its recipient. Pass `recipients` to deliver only the replies for those names. The
-    `report` callback is called after each delivery.
+    - `recipients`: deliver only the replies addressed to these principals.
+    - `report`: called after each delivery.
+    - `questions`: also notify `recipients` of the questions that await their answer. `receiver` gets each notification
+      like a reply, with an id that begins with `question:`.
+    - `page_url`: the base URL for the link in each notification.
 
-    With `questions=True`, `receiver` also gets a notice for each unanswered question to one of the `recipients`. A
-    notice is delivered in the same way as a reply, but its id begins with `question:`. It contains a link that begins
-    with `page_url`. A dispatcher that connects through the HTTP service delivers only notices.
+    A dispatcher that connects through the HTTP service delivers only these notifications, and no replies.
     """
 
     def __init__(
@@ -68,8 +69,7 @@ class Dispatcher(Loop):
     def run(self, *, drain: bool = False, once: bool = False) -> None:
         """Deliver replies until the dispatcher is stopped. A new reply wakes an idle dispatcher.
 
-        With `drain=True`, return when nothing is left to deliver. With `once=True`, deliver at most one reply or
-        notice.
+        With `drain=True`, return when nothing is left to deliver. With `once=True`, make at most one delivery.
         """
         watches = database_runtime(self._queue).watches if self._has_replies else None
         with nullcontext() if watches is None else watches.replies(self._recipients, self._alarm.wake):
@@ -88,7 +88,7 @@ class Dispatcher(Loop):
             self.pause()
 
     def step(self) -> bool:
-        """Deliver one notification about an unanswered question, or else one reply. Return False if there is none."""
+        """Make one delivery, or return False if nothing is ready. Notifications about questions go before replies."""
         with untraced():
             recipients = self._reachable_recipients()
             claimed = None if recipients == [] else self._claim(recipients)
@@ -109,7 +109,7 @@ class Dispatcher(Loop):
 
     @untraced()
     def has_open(self) -> bool:
-        """Whether any reply, or any notification about an unanswered question, has not been delivered yet."""
+        """Whether anything remains to be delivered."""
         if self._question_recipients and self._queue.runtime.has_open_notices(self._question_recipients):
             return True
         return self._has_replies and database_runtime(self._queue).has_open_replies(self._recipients)
@@ -127,7 +127,7 @@ class Dispatcher(Loop):
     def _reachable_recipients(self) -> Sequence[str] | None:
         """Return the recipients to deliver to now, or None for all recipients.
 
-        A recipient is skipped for a while if its receiver was unreachable or asked for a delay.
+        A recipient that was unreachable or asked for a delay is left out for a while.
         """
         self._unreachable_until = {name: until for name, until in self._unreachable_until.items() if until > self.now()}
         if not self._unreachable_until:

@@ -53,9 +53,9 @@ class _Code:
 
 @contextmanager
 def stopping_after_steps(package: str, stop: Callable[[], object]) -> Iterator[None]:
-    """During a dry run, call `stop` before the handler calls any function that comes after its last workflow step.
+    """Call `stop` when a workflow handler has no steps left and is about to call a function.
 
-    Such a function may have side effects. Only calls in this thread and inside the `with` block are monitored.
+    This keeps a dry run from causing side effects. It applies only to this thread, during the `with` block.
     """
 
     # `package` is the handler's top-level package. Its modules count as user code.
@@ -103,9 +103,9 @@ def _can_use_task(frame: FrameType) -> bool:
 
 
 def _names_of_task(frame: FrameType) -> frozenset[tuple[str, str | None]]:
-    """Return the local variables through which a stack frame can access the handler's `task` argument.
+    """Return the names under which a stack frame can reach the handler's `task` argument.
 
-    Each result is a `(variable, attribute)` pair. The attribute is None if the variable refers to `task` directly.
+    For example, `task` is returned as `("task", None)`, and `self.task` as `("self", "task")`.
     """
     names: set[tuple[str, str | None]] = set()
     for name, value in list(frame.f_locals.items()):

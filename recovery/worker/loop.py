@@ -120,10 +120,9 @@ class Loop(Lifecycle, FormerLoopMethods):
         raise NotImplementedError
 
     def run(self, *, drain: bool = False, once: bool = False) -> None:
-        """Call `step()` repeatedly until a stop signal arrives or `stop()` is called. Both set `stopping` to True.
+        """Call `step()` repeatedly until a stop signal arrives or `stop()` is called. Wait out database outages.
 
-        With `drain=True`, return when no unfinished work remains. With `once=True`, return after one step. While the
-        database is unavailable, keep retrying.
+        With `drain=True`, return when no unfinished work remains. With `once=True`, return after one step.
         """
         with handling_stop_signals(self._on_signal):
             while not self.stopping:
@@ -147,7 +146,7 @@ class Loop(Lifecycle, FormerLoopMethods):
 
 
 class _StopHandler(partial[None]):
-    """Marks a signal handler as installed by this module, so that it can be removed in a forked child process."""
+    """A wrapper that identifies this module's signal handlers, so that a forked child process can remove them."""
 
 
 @contextmanager

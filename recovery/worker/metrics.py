@@ -141,10 +141,9 @@ def serve(
 
 
 def check(address: str) -> None:
-    """Validate a metrics address by starting a server on it. Raises Misconfigured if that is impossible.
+    """Raise Misconfigured if metrics cannot be served on this address. A port that is already in use is accepted.
 
-    A port that is already in use is not an error. The server is never shut down, so it occupies the port until this
-    process exits.
+    The check starts a real server, which occupies the port until this process exits.
     """
     _serve_if_port_is_free(address, _new_registry(), seconds=0)
 
@@ -248,7 +247,7 @@ class Pulses:
 
     @contextmanager
     def beating(self, number: int) -> Iterator[None]:
-        """Record every second during a `with` block that a worker process is responsive."""
+        """Tell the health check once a second that this worker process is responsive, until the `with` block exits."""
 
         def beat(has_ended: threading.Event) -> None:
             while not has_ended.is_set():

@@ -64,10 +64,9 @@ class Prediction:
 
 
 class _DryReplay(Replay):
-    """Replays a workflow's stored steps without writing anything, for a dry run.
+    """Replays a workflow as a dry run, without writing to the database.
 
-    It stops the handler at the first new step or at the last stored step. Later code has never run for this task, so it
-    could have side effects.
+    The handler is stopped before it goes beyond its stored steps, because the code there could have side effects.
     """
 
     def __init__(self, queue: Queue, attempt: Attempt, threads: Executor, items: Sequence[StepItem]) -> None:
@@ -80,7 +79,7 @@ class _DryReplay(Replay):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Stop the handler in this thread as soon as its code can no longer reach another step."""
+        """Watch a handler's dry run in this thread, and stop it when its remaining code contains no workflow steps."""
         package = str(getattr(self._attempt.callee.handler, "__module__", "")).partition(".")[0]
         try:
             with stopping_after_steps(package, self._stop):
@@ -108,7 +107,7 @@ class _DryReplay(Replay):
         return database_runtime(self._queue).steps_of_task(self._attempt.claim.task_id, number)
 
     def _warn(self, notes: object) -> None:
-        """Suppress the warnings about changed steps, because the dry run's result already reports them."""
+        """Log nothing, because a dry run reports problems in its result."""
 
 
 def rehearse(

@@ -1,9 +1,7 @@
 """Executes a workflow handler's steps. Completed steps return their stored results instead of running again.
 
-The first new step that has to wait suspends the task.
-
-Methods that access the database are generators, so that synchronous handlers, async handlers and subprocess handlers
-can all use them. They yield futures, and the caller must wait for each future before it continues.
+Methods that access the database are generators that yield futures. The caller must wait for each future, either by
+blocking or with `await`. This lets synchronous and async handlers share the same code.
 """
 
 from __future__ import annotations
@@ -92,10 +90,10 @@ class Step:
 
 
 class Replay:
-    """Executes the workflow steps of one call of a handler, one step at a time.
+    """Executes the workflow steps for one run of a handler.
 
-    After one step has raised `Suspended`, all later steps raise it too, so a handler cannot continue by catching it. If
-    the handler was interrupted, its steps raise `Stopped`.
+    A step that has to wait raises `Suspended`. So do all later steps, in case the handler catches the exception. If the
+    worker interrupts the handler, steps raise `Stopped`.
     """
 
     def __init__(
@@ -129,10 +127,9 @@ class Replay:
         """The error that fails the attempt if the handler returns while a step is still in progress."""
 
     def take(self, step: Step) -> list[StepItem]:
-        """Return the stored results of a workflow step, blocking this thread while they are loaded.
+        """Return the stored results of a workflow step, blocking until they are loaded.
 
-        The list has one item, or one for each child task of a `task.call_all()` step. It is empty for a `task.once()`
-        step that has not run yet.
+        Most steps have one result. `task.call_all()` has one per child task, and a new `task.once()` has none.
         """
         with self.guarded():
             for future in self.look_up(step):
@@ -157,10 +154,7 @@ class Replay:
             yield from self._load_large_values(step.items)
 
     def _begin(self, step: Step, stored: StoredSteps, kept: Sequence[StepItem]) -> Waits:
-        """Start a workflow step that this task has not taken before.
-
-        A `task.once()` step that has to run is recorded as started. Any other step suspends the task.
-        """
+        """Start a new workflow step. Raises Suspended, except for a `task.once()` step whose function must now run."""
         wanted = step.wanted
         number = stored.next_number
         if wanted.name is not None:
@@ -244,9 +238,9 @@ class Replay:
         step.items = [StepItem(new.number, 0, new.kind, new.function, value=new.value)]
 
     def finish(self, *, has_returned: bool) -> Waits:
-        """Wait for any unfinished `task.once()` step after its handler has ended, and store the step's result.
+        """After the handler ends, wait for any `task.once()` step that is still running, and store its result.
 
-        This generator yields futures. The caller must wait for each one, and ignore its exceptions.
+        The caller must wait for each yielded future, and ignore its exceptions.
         """
         self._has_ended = True
         if self.waits_for is None:
@@ -266,10 +260,10 @@ class Replay:
                 self._stored.reach_end()
 
     def notes(self, raised: BaseException | None, anew_after: int | None) -> list[StepNote]:
-        """Return remarks about the handler's workflow steps, to be stored with the attempt's outcome.
+        """Return the annotations to store about this attempt's workflow steps.
 
-        For example, a remark can mark a step as a cleanup: the handler took it while handling the exception that ended
-        the attempt. That affects whether a retry repeats the step.
+        For example, a refund in an `except` block is marked as a cleanup. `recovery retry` uses such marks to decide
+        which steps to repeat.
         """
         notes = [] if self._stored is None else list(dict.fromkeys(self._stored.notes))
         if warnings := [note for note in notes if note.kind in (*DIFFERENCES, Note.SHORT_OF_TIME)]:
@@ -319,10 +313,7 @@ class Replay:
         return future.result()
 
     def fail(self, error: BaseException) -> NoReturn:
-        """Fail the attempt with the given error, without letting the handler catch that error.
-
-        The error is saved for the worker, and `Suspended` is raised in its place to unwind the handler.
-        """
+        """Fail the attempt with `error`. The handler sees only a `Suspended` exception, so it cannot catch `error`."""
         if self.error is None and self.waits_for is None:
             self.error = error
         # The handler must not see the error itself, or it could branch on something that a replay cannot reproduce.
@@ -330,10 +321,9 @@ class Replay:
 
     @contextmanager
     def guarded(self, *, is_users_code: bool = False) -> Iterator[None]:
-        """Wrap the execution of a workflow step, so that an error in the `with` block fails the attempt.
+        """Wrap a workflow step, so that any error in it fails the attempt and reaches the handler only as `Suspended`.
 
-        The error is saved for the worker, and `Suspended` is raised in its place to unwind the handler. The block does
-        not run if an earlier step failed or has to wait.
+        If an earlier step failed or is waiting, raise `Suspended` without running the `with` block.
         """
         if self.error is not None or self.waits_for is not None or self._has_ended:
             raise handlers.Suspended
@@ -371,7 +361,7 @@ class Replay:
             self._stored = StoredSteps(reading.result())
 
     def _load_large_values(self, items: list[StepItem]) -> Waits:
-        """Load the step results that were too large to be fetched together with the list of stored steps."""
+        """Load any results that are missing from `items`. The initial query for a task's steps omits large results."""
         number = items[0].step
         if not _has_all_values(items):
             yield (reading := self._submit(self._with_retries, lambda: self._read(number)))
@@ -392,9 +382,9 @@ class Replay:
         return (self._spare_threads if has_connection(self._attempt) else self._threads).submit(function, *arguments)
 
     def _check_own_lock(self) -> None:
-        """Fail the task if one of its steps waits for a lock while the handler has its own transaction open.
+        """Fail the task if it may be deadlocked with itself. Call this when a workflow step waits for a database lock.
 
-        The handler might hold that lock itself, which would be a deadlock.
+        If the handler has a transaction open, that transaction may be holding the lock.
         """
         task = self._attempt.claim.task_id[:12]
         runtime = self._queue.runtime
@@ -444,7 +434,7 @@ def value_of(item: StepItem) -> Any:
 
 
 def outcome_of(item: StepItem) -> dict[str, Any]:
-    """Return a child task's id, state, and result or failure reason as a dict, for an external program or agent."""
+    """Describe how a child task ended, as a JSON-compatible dict for an external program or agent."""
     name = "result" if item.state == states.DONE else "reason"
     comment = {} if item.comment is None else {"comment": item.comment}
     return {"task_id": item.task_id, "state": item.state, name: json.loads(item.value or "")} | comment
@@ -455,6 +445,6 @@ def _has_all_values(items: Sequence[StepItem]) -> bool:
 
 
 def _retry_argument(claim: Claim) -> str:
-    """Return the `ID` for an error message that advises the user to run `recovery retry ID` for this task."""
+    """Return the text to show as `ID` when an error message suggests `recovery retry ID`."""
     # A child task can only be retried through its root request. Its claim lacks that id, so use a placeholder.
     return "REQUEST" if claim.message_id.startswith(CALL_PREFIX) else claim.task_id[:12]

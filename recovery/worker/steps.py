@@ -61,7 +61,7 @@ class _Run:
     """The ids of the exceptions that were already being handled when the handler was called."""
 
     def handled_errors(self) -> list[BaseException]:
-        """Return the exceptions that the handler is currently handling in an `except`, `finally` or `with` block."""
+        """Return the exceptions that the workflow's code is currently handling, for example in an `except` block."""
         return [error for error in chain_of(sys.exception(), "__context__") if id(error) not in self.outer_errors]
 
     @contextmanager

@@ -1,7 +1,7 @@
-"""Converts calls such as `task.sleep()` to step descriptions, which are then matched against the stored steps.
+"""Describes calls such as `task.sleep()` as workflow steps, so that a replay can match them with stored steps.
 
-Only the arguments that identify a step are validated here, and invalid ones raise InvalidEnvelope. Options are
-validated later, and only for new steps, because an originally valid time may be in the past during a replay.
+The arguments that identify a step are validated here, and raise InvalidEnvelope if invalid. Options are validated only
+when a step first runs, because a deadline that was valid then may have passed by the time of a replay.
 """
 
 from __future__ import annotations

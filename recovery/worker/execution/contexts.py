@@ -40,10 +40,10 @@ async def enter_async(arounds: Sequence[Around], stack: AsyncExitStack, attempt:
 
 
 def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Enter the `App.around` context managers, raise `error` inside them, and return the context variables they set.
+    """Raise `error` inside the `App.around` context managers, as if a handler had raised it.
 
-    This is for a task that failed without running in this process, for example because another process crashed. The
-    context managers and the `on_failure` hooks then see that failure as if the handler had raised it here.
+    This lets them see a failure that happened elsewhere, such as a crash of another process. Return the context
+    variables that they set, for use by the `on_failure` hooks.
     """
     variables = copy_context()
     with suppress(Exception), ExitStack() as stack:
@@ -58,10 +58,7 @@ def pass_through(arounds: Sequence[Around], attempt: Attempt, error: BaseExcepti
 
 
 async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error: BaseException) -> Context:
-    """Raise `error` inside the `App.around` context managers of an async handler. See `pass_through`.
-
-    Return the context variables that they set, for use by the `on_failure` hooks.
-    """
+    """The async version of `pass_through`: raise `error` inside the `App.around` context managers."""
     variables = copy_context()
     with suppress(Exception):
         async with AsyncExitStack() as stack:
@@ -75,7 +72,7 @@ async def pass_through_async(arounds: Sequence[Around], attempt: Attempt, error:
 
 
 def report_dropped_errors(attempt: Attempt, deciding: BaseException | None) -> None:
-    """Log the exceptions that `App.around` context managers raised, unless reported as the task's failure."""
+    """Log any exceptions from `App.around` context managers that would otherwise go unreported."""
     errors, attempt.hook_errors = attempt.hook_errors, ()
     for error in errors:
         # `deciding` determined the attempt's outcome, so it is normally reported as the failure instead. A suspension

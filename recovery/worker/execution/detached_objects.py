@@ -32,9 +32,9 @@ class DetachedObjects:
             self._accept(state)
 
     def accept_copied(self, instances: Iterable[object]) -> None:
-        """Stop treating the current changes to these detached ORM objects as lost writes.
+        """Mark the changes to these detached ORM objects as saved, so that they are not reported as lost.
 
-        Call this when `Session.merge()` or a bulk save copies the objects into a session, which will save the changes.
+        Call this when the objects are passed to `Session.merge()` or to a bulk save.
         """
         for instance in instances if self._states else ():
             state: Any = sa.inspect(instance)
@@ -44,9 +44,9 @@ class DetachedObjects:
                 self._accept(related_state)
 
     def accept_originals(self, copies: Iterable[Any]) -> None:
-        """Stop treating the changes to a detached ORM object as lost writes, if one of `copies` has the same changes.
+        """Mark a detached ORM object as saved if another session is saving a copy with the same changes.
 
-        `copies` are the objects being flushed by a session other than the task's own, such as a helper function's.
+        `copies` are the objects that the other session is flushing.
         """
         by_key = {sa.inspect(copy).key: sa.inspect(copy) for copy in copies} if self._states else {}
         for state in self._states.copy() if by_key else ():
@@ -54,7 +54,7 @@ class DetachedObjects:
                 self._accept(state)
 
     def accept_all(self) -> None:
-        """Stop treating any changes so far as lost writes, because the task function discarded them with a rollback."""
+        """Ignore all changes made so far to the detached objects. Call this when the task function rolls back."""
         for state in self._states.copy():
             self._accept(state)
 

@@ -20,7 +20,7 @@ from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The arguments for a call of the `on_failure` hooks, and the context variables to use during the call."""
+    """A task failure to report to the `on_failure` hooks."""
 
     error: BaseException
     claim: Claim
@@ -31,8 +31,8 @@ class Failure:
 class Failures:
     """Tracks the task failures that a worker must report to the `on_failure` hooks.
 
-    Most failures are reported as soon as the handler ends. A failure is "late" if it is discovered only when the
-    outcome is stored, for example because the database rejects the result.
+    Most are reported as soon as the handler ends. Others appear only afterwards, for example when the database rejects
+    the result. Those are collected, and `late()` yields them.
     """
 
     def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
@@ -49,10 +49,9 @@ class Failures:
         self._contexts[attempt] = variables
 
     def before_storing(self, attempt: Attempt, ending: Ending, error: BaseException) -> Claim | None:
-        """Decide whether to call the `on_failure` hooks for a handler that just ended.
+        """Decide whether to call the `on_failure` hooks right away, before the attempt's outcome is stored.
 
-        The outcome is not stored yet. Return the claim to pass to the hooks, or None if the attempt did not fail or
-        that is not yet known.
+        If the attempt is known to have failed, return the claim to pass to the hooks. Otherwise return None.
         """
         if ending.update is None:
             return None
@@ -82,7 +81,7 @@ class Failures:
         return claim.is_last_attempt or not update.retryable
 
     def after_storing(self, attempt: Attempt, outcome: Outcome) -> None:
-        """Queue a call of the `on_failure` hooks if a task's stored outcome is a failure that is not yet reported."""
+        """Schedule the `on_failure` hooks if storing an attempt's outcome revealed a new failure."""
         was_final = self._was_final.pop(attempt, None)
         error = self._in_doubt.pop(attempt, None)
         context = self._contexts.pop(attempt, None)

@@ -1,8 +1,4 @@
-"""The database calls that some tasks need after they are claimed and before their handler is called.
-
-If the handler requires a person's approval, the worker verifies it. If the sender set no `max_attempts`, the worker
-writes the task function's own limit to the task's row, so that the limit applies even if the worker dies.
-"""
+"""Prepares a claimed task before its handler runs: checks for a required approval, and stores `max_attempts`."""
 
 from __future__ import annotations
 
@@ -36,7 +32,7 @@ NO_PERSON: Final = "approval_valid_seconds is set, but no approver is named. Add
 def guarded(
     route: Route | FunctionRoutes, person: str | None, valid_seconds: Duration | None
 ) -> Route | FunctionRoutes:
-    """Fill in a handler's missing approval options from the worker's options, and return the updated route.
+    """Return a handler's configuration, using the worker's approval options as defaults.
 
     Raises Misconfigured if `approval_valid_seconds` is set without an approver.
     """
@@ -58,10 +54,7 @@ def _guarded_function(route: Route, person: str | None, valid_seconds: Duration 
 
 
 def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duration | None) -> None:
-    """Raise Misconfigured if the worker's options for having a person approve its tasks are unusable.
-
-    For example, a worker needs a name of its own to ask for approval, and that name must differ from the approver's.
-    """
+    """Raise Misconfigured if the approval options are invalid, for example if the worker is its own approver."""
     people = sorted({callee.guard.person for callee in callees if callee.guard is not None})
     if not people:
         # This is the worker's `approval_valid_seconds` option.
@@ -79,18 +72,14 @@ def check_guards(queue: Queue, callees: Sequence[Callee], valid_seconds: Duratio
 
 
 def needs_gate(attempt: Attempt) -> bool:
-    """Whether the task needs a person's approval, or its row still lacks its function's `max_attempts` limit.
-
-    If so, the worker must call `ending_at_gate` before the handler.
-    """
+    """Whether the worker must check for an approval or store `max_attempts` before it runs this task."""
     return attempt.callee.guard is not None or _must_store_max_attempts(attempt)
 
 
 def ending_at_gate(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Prepare a claimed task to run: copy its function's `max_attempts` to its row and verify its approval, as needed.
+    """Prepare a claimed task to run: store its `max_attempts`, and check for any required approval.
 
-    Return None if the handler may run. Otherwise, for example if the task is not approved yet, return the outcome to
-    store for the task.
+    Return None if the handler may run. Otherwise return the attempt's outcome, such as "wait for approval".
     """
     problem = "The max_attempts of a task cannot be stored"
     try:
@@ -111,10 +100,9 @@ def _must_store_max_attempts(attempt: Attempt) -> bool:
 
 
 def _store_max_attempts(queue: Queue, attempt: Attempt) -> Ending | None:
-    """Write a task function's `max_attempts` option to the task's row, before the function starts.
+    """Save the function's `max_attempts` on the task, so that the limit applies even if this worker dies.
 
-    The limit then still applies if this worker dies (clause 4.27). Return None if the function may run, or else the
-    outcome to store for the task.
+    Return None if the function may run. Otherwise return the attempt's outcome. See clause 4.27.
     """
     max_attempts = attempt.callee.max_attempts or 1
     if queue.runtime.is_service:

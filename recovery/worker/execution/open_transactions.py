@@ -65,9 +65,9 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
 
 
 def with_closing(hooks: Sequence[Callable[..., Any]], *arguments: object) -> Iterator[Callable[[], Any]]:
-    """Yield a callable for each `on_failure` hook, followed by the `close` method of each SQLAlchemy session it used.
+    """Yield callables that run each `on_failure` hook and then close the hook's SQLAlchemy sessions.
 
-    The caller must run each callable before it asks for the next one.
+    Run each callable before fetching the next one.
     """
     for hook in hooks:
         sessions: set[Session] = set()
@@ -110,7 +110,7 @@ def _on_rollback(session: Session, transaction: SessionTransaction) -> None:
 
 
 def _stop_expecting(transaction: SessionTransaction, *, is_committed: bool) -> None:
-    """Stop tracking a transaction in which a handler sent messages, because it was committed or rolled back."""
+    """Record that a transaction has ended. The worker tracks this in order to warn about uncommitted messages."""
     attempt = sender() if (sender := _senders.pop(transaction, None)) else None
     # A rollback by the handler is deliberate and needs no warning. A rollback after the handler returned still causes
     # the warning about lost messages.
@@ -136,9 +136,9 @@ def has_connection(attempt: Attempt) -> bool:
 
 
 def has_transaction_on(attempt: Attempt, url: sa.URL | None) -> bool:
-    """Whether the attempt's handler has an open transaction on the given database. If in doubt, return True.
+    """Whether the attempt's handler may have an open transaction on the given database.
 
-    For example, any PostgreSQL transaction counts for a PostgreSQL URL, because the servers are not compared.
+    False positives are possible: for example, the check cannot tell two PostgreSQL servers apart.
     """
     # `url` is None if the worker connects through the HTTP service. In that case, any open transaction counts.
     return any(_is_in_transaction_on(driver, url) for driver in _driver_connections(attempt))

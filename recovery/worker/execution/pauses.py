@@ -26,10 +26,10 @@ FIRST_ERRORS_MAX: Final = 1_000
 
 
 class Spacing:
-    """Spreads out the retries that a worker puts back in the queue while it has paused retries.
+    """Staggers the delays of paused retries, so that they do not crowd out new tasks.
 
-    A worker cannot claim new tasks without also getting retries, so it puts each retry back with a delay. If they all
-    became claimable again at once, the worker would be busy claiming and releasing them instead of running new tasks.
+    While retries are paused, a worker still claims them, because a claim cannot filter them out. It puts each one back
+    in the queue with a delay. If all the delays ended together, the worker would have no time for new tasks.
     """
 
     # One instance is shared by all of a worker's paused queues and functions.
@@ -37,17 +37,11 @@ class Spacing:
     _reserved_until = -math.inf
 
     def measure(self, claim_seconds: float) -> None:
-        """Set the gap between two postponed retries in proportion to the time that one claim just took.
-
-        The slower the database, the less often the worker then has to claim such a retry and put it back.
-        """
+        """Adapt the interval between delayed retries to the database's speed: slower claims mean a longer interval."""
         self.seconds = min(max(SPACING_FACTOR * claim_seconds, SPACING_SECONDS_MIN), SPACING_SECONDS_MAX)
 
     def reserve(self, now: float) -> float:
-        """Return the earliest time at which the next postponed retry may become claimable.
-
-        Each call returns a time that is at least `self.seconds` later than the previous one.
-        """
+        """Reserve and return a time for the next delayed retry, at least `self.seconds` after the previous one."""
         self._reserved_until = max(self._reserved_until, now) + self.seconds
         return self._reserved_until
 
@@ -89,11 +83,11 @@ class Health:
         return self.is_failing or self.postponed_until > now
 
     def stopped_until(self) -> float:
-        """Return the time until which this worker starts no tasks of this queue or function."""
+        """Return the earliest time at which this worker may start tasks of this queue or function again."""
         return max(self.postponed_until, self.trial_at if self.holds_all else -math.inf)
 
     def delay_of_all(self, now: float) -> float:
-        """Return how many seconds to delay a task while its queue or function is fully paused, or 0 if it is not."""
+        """Return how many seconds a pause delays a new task, or 0 if new tasks may run."""
         if self.stopped_until() > now or (self.holds_all and self.running):
             return within_put_off_limits(self.stopped_until() - now)
         return 0.0
@@ -135,16 +129,16 @@ class Health:
         return len(self.failed_ids) >= pause_after
 
     def record_error(self, claim: Claim, error: str | None) -> None:
-        """Remember a task's error, so that its retry is not held back by a pause that a different error caused."""
+        """Remember which error a task failed with, to decide later whether a pause applies to its retry."""
         # If a different error later pauses the retries, this task's retry is not delayed.
         self.first_errors[claim.task_id] = error
         if len(self.first_errors) > FIRST_ERRORS_MAX:
             del self.first_errors[next(iter(self.first_errors))]
 
     def end_trial(self, claim: Claim, now: float) -> bool:
-        """Finish a trial run, in which one task tests whether a paused queue or function works again.
+        """End the current trial if `claim` belongs to it, and return whether it does.
 
-        Return False if the given claim does not belong to the trial task.
+        A trial is a single retry that runs during a pause, to test whether the problem is fixed.
         """
         if claim.task_id != self.trial_id:
             return False
@@ -174,7 +168,7 @@ class Health:
         return self._recover()
 
     def _recover(self) -> bool:
-        """Clear the recorded failures. Return whether they had paused this queue or function."""
+        """Forget the recent failures, and end any pause that they caused. Return whether there was such a pause."""
         was_failing = self.is_failing
         self.failed_ids.clear()
         self.causes.clear()
@@ -201,5 +195,5 @@ class Health:
 
 
 def within_put_off_limits(seconds: float) -> float:
-    """Clamp the delay of a postponed task to the allowed minimum and maximum."""
+    """Clamp a task's delay to the range from `PUT_OFF_SECONDS` to `PUT_OFF_SECONDS_MAX`."""
     return min(max(seconds, PUT_OFF_SECONDS), PUT_OFF_SECONDS_MAX)

@@ -60,10 +60,10 @@ _COMMITS: Final = re.compile(rf"(?is){_COMMENTS}(?:COMMIT|END)\b")
 
 
 class SessionGuard:
-    """Monitors a task function's SQLAlchemy session, to detect forbidden commits and discarded changes.
+    """Detects when a task function commits its SQLAlchemy session or loses changes.
 
-    With a `scoped_session`, the guard also monitors any further sessions that it creates. The function may commit the
-    session of an inner scope, such as a nested Flask context, but must not leave uncommitted changes in it.
+    The worker commits that session. If a `scoped_session` creates an extra one, for example in a nested Flask context,
+    the function must commit or roll back the extra session itself.
     """
 
     def __init__(self, session: Session, engine: sa.Engine, factory: object, task_id: str) -> None:
@@ -83,11 +83,7 @@ class SessionGuard:
         self._watch(self._first)
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        """Stop monitoring the session.
-
-        The task function is not allowed to commit. If it tried to and then raised any exception, fail the task without
-        a retry.
-        """
+        """Stop monitoring the session. If the function raised after a forbidden commit, fail the task permanently."""
         self._stop()
         # The function may have replaced the guard's error with its own exception, but a retry would only try to commit
         # again.
@@ -125,7 +121,7 @@ class SessionGuard:
             )
 
     def notice_flush(self, session: Session) -> None:
-        """If another session flushes changes made to the task's detached objects, stop counting them as lost."""
+        """Note which detached ORM objects another session is saving, so that their changes are not reported as lost."""
         # A helper function may merge a detached object into its own session and store the changes there.
         if session not in self.sessions():
             self._detached.accept_originals(session.dirty)
@@ -142,14 +138,14 @@ class SessionGuard:
         return session
 
     def blocks_other_writers(self) -> bool:
-        """Whether the task function has a transaction open on a single-writer database, such as SQLite.
+        """Whether the task function's open transaction would conflict with a write on another connection.
 
-        A commit on another connection would then have to wait, or would make the function fail.
+        This happens only on a database that allows one writer at a time, such as SQLite.
         """
         return backend_of(self.engine).has_one_writer and any(watched.has_begun() for watched in self._watched)
 
     def unfinished_inner_sessions(self) -> list[Session]:
-        """Return the sessions whose inner scope, such as a nested Flask context, ended with uncommitted changes."""
+        """Return the nested sessions that were left with uncommitted changes, for example by a nested Flask context."""
         return [session for session, inner in self._inner.copy().items() if inner.is_unfinished()]
 
     def sessions(self) -> list[Session]:
@@ -241,12 +237,11 @@ class _WatchedSession:
 
 
 class _InnerSession(_WatchedSession):
-    """Monitors the session that a scoped_session created for an inner scope, such as a nested Flask context."""
+    """Monitors an extra session that a task function opens, for example by entering a nested Flask context."""
 
     def __init__(
         self, session: Session, scope: object, detached: DetachedObjects, forget: Callable[[], object]
     ) -> None:
-        """Start monitoring the session of an inner scope, such as a nested Flask context."""
         super().__init__(session, detached, ExitStack())
         # Called when the session is closed without losing changes, so that the guard can drop it. A batch job may open
         # one scope per record, and the sessions would otherwise accumulate.
@@ -317,7 +312,7 @@ class _OwnSession(_WatchedSession):
             self._watch_connection(session.connection())
 
     def check(self) -> None:
-        """Raise Failed if the session was closed with changes, or if its transaction ended prematurely."""
+        """Raise Failed if the task function closed its session with unsaved changes, or ended the transaction early."""
         self._detect_ended_transaction()
         if self._has_lost_changes or self._has_ended:
             _refuse(CLOSED if self._has_lost_changes else ENDED)
@@ -419,10 +414,9 @@ def proxy_of(session: Session) -> Any:
 
 
 def roll_back_driver(connection: sa.Connection) -> None:
-    """Roll back the driver's connection after a failed COMMIT.
+    """Roll back the underlying DBAPI connection after a failed COMMIT.
 
-    SQLAlchemy assumes that the transaction has ended, and would return the connection to the pool with the transaction
-    still open.
+    Otherwise SQLAlchemy would return the connection to the pool with its transaction still open.
     """
     if not (connection.closed or connection.invalidated):
         try:

@@ -69,9 +69,9 @@ def check_sessions(queue: Queue, callees: Sequence[Callee]) -> None:
 
 
 def own_flask_contexts() -> list[Around]:
-    """Return the hooks that give each attempt its own Flask application context, if the worker runs inside one.
+    """Return `App.around` hooks that give each attempt its own Flask application context.
 
-    Flask-SQLAlchemy keeps one session per context, so concurrent tasks would otherwise share a session.
+    Concurrent tasks would otherwise share one Flask-SQLAlchemy session. Outside a Flask context, the list is empty.
     """
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
@@ -91,7 +91,6 @@ class Sessions:
     """Opens a separate SQLAlchemy session for each attempt, and commits or closes it afterwards. Thread-safe."""
 
     def __init__(self, queue: Queue, ending_of: Callable[[Attempt, Any], Ending]) -> None:
-        """Set up session handling for a worker."""
         _ping_at_checkout()
         self._queue = queue
         # This callback validates and encodes a function's result.
@@ -261,7 +260,7 @@ def _ping_at_checkout() -> None:
 
 
 def _ping(driver: Any, _record: object, pooled: sa.PoolProxiedConnection) -> None:
-    """Test a pooled connection at checkout, like `pool_pre_ping`, if it belongs to the running task's engine."""
+    """Check that a pooled connection is alive before the running task's engine uses it, as `pool_pre_ping` does."""
     attempt = handlers.current.get()
     engine = attempt.session_engine if isinstance(attempt, Attempt) else None
     if engine is not None and sqlalchemy_internals.is_from_pool_of(pooled, engine):

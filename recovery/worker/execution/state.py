@@ -195,21 +195,17 @@ class WorkerState(Lifecycle):
         return super().now()
 
     def notice_gap(self, expected_seconds: float) -> None:
-        """Check whether much more time has passed than expected, for example because the computer was asleep.
-
-        If so, leases may have expired, and `after_gap` makes the worker renew its own before it claims new tasks.
-        """
+        """Detect an unexpected jump in time, for example after the computer slept, and report it to `after_gap`."""
         before, self._checked_at = self._checked_at, (self.now(), self.wall_time())
         # Check the wall clock as well, because the monotonic clock stops while a computer sleeps.
         seconds = max(self._checked_at[0] - before[0], self._checked_at[1] - before[1])
         self.after_gap(seconds - (expected_seconds if self._clock is None else PAUSE_SECONDS))
 
     def after_gap(self, seconds: float) -> None:
-        """React to a system sleep or a database outage that lasted for more than a third of the lease time.
+        """Recover from a system sleep or database outage during which leases may have expired.
 
-        Leases may have expired in the meantime, so the worker renews all of its own. It also stops claiming for a
-        while. Otherwise it could take over tasks that other workers are still running, before they have renewed their
-        leases.
+        The worker renews its own leases. It also stops claiming for a while, so that it does not take over tasks that
+        other workers are still running.
         """
         lease_seconds = self.queue.settings.lease_seconds
         if seconds > lease_seconds / 3:

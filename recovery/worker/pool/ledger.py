@@ -28,9 +28,9 @@ LEDGER_BYTES: Final = 3 * SLOTS_MAX * RECORD_BYTES
 
 
 class Ledger:
-    """Lists a worker process's current attempts in shared memory, so that its parent can recover them after a crash.
+    """Lists a worker process's attempts in shared memory, so that the pool can recover their tasks after a crash.
 
-    A record's "in use" byte is written after its other fields, so a record that was cut short by a kill is ignored.
+    Each record is marked as valid only after it is fully written, so a half-written record is ignored.
     """
 
     def __init__(self, note: Note) -> None:
@@ -85,7 +85,7 @@ class Ledger:
 
 @dataclass(frozen=True)
 class Record:
-    """One attempt of a dead worker process, as read from the shared memory in which it recorded its claims."""
+    """An attempt that was unfinished when its worker process died."""
 
     claim: Claim
     began: bool

@@ -310,10 +310,7 @@ def _refuse_greenlets() -> None:
 
 @contextmanager
 def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
-    """Carry a worker's state over to the process that replaces it when the `max_tasks` limit is reached.
-
-    The state consists of the paused queues and functions, and the time of the next periodic maintenance.
-    """
+    """Preserve a worker's pauses and maintenance timer when its process is replaced after `max_tasks` tasks."""
     healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
     if data := note.take():
         earlier, worker.chores.sweep_at = pickle.loads(data)
@@ -367,7 +364,7 @@ def _collect_garbage_rarely(slot_count: int) -> None:
 def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool] = bool) -> Job:
     """Return the background job that deletes old tasks every minute.
 
-    Once an hour, it also deletes old receipts (the records of accepted replies) and old entries in the list of workers.
+    Once an hour, it also deletes old records of workers and of received replies.
     """
     receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
 

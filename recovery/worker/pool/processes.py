@@ -155,9 +155,9 @@ class Processes:
         time.sleep(POLL_SECONDS)
 
     def _supervise(self) -> bool:
-        """Start the jobs that are due or, during a shutdown, kill the processes that are too slow to exit.
+        """Start the jobs that are due, and return whether the supervisor should keep running.
 
-        Return False when the supervisor should exit.
+        During a shutdown, start nothing, and kill the processes that are too slow to exit.
         """
         now = time.monotonic()
         if now > self._must_end_at:
@@ -285,9 +285,9 @@ class Processes:
 
 
 def _kill_group_when_pipe_closes(read_end: int) -> None:
-    """Ask the Linux kernel to kill this process group when the parent process dies, as detected through a pipe.
+    """Ask the Linux kernel to kill this process group when the parent process dies.
 
-    A watcher thread is not enough, because it cannot run while a handler holds the GIL.
+    A thread could not do this reliably, because it cannot run while a handler holds the GIL.
     """
     if sys.platform == "linux":
         # Reopen the pipe, because F_SETOWN applies to the open file, which forked processes would otherwise share.
@@ -307,10 +307,9 @@ def _die_with_parent(read_end: int) -> None:
 
 
 def kill_programs(age_seconds_max: float) -> bool:
-    """Kill the other processes in this process group that started within the last `age_seconds_max` seconds.
+    """Kill the other processes in this process group that are at most `age_seconds_max` seconds old.
 
-    Return whether there were any. Without /proc they cannot be found, so kill nothing and return True, since some may
-    exist.
+    Return whether any were found. Finding them needs /proc: without it, kill nothing and return True to be safe.
     """
     if not Path("/proc/self/stat").exists():
         return True
