@@ -80,10 +80,7 @@ class Session:
         self._lock = asyncio.Lock()
 
     async def begin(self) -> None:
-        """Prepare to serve an agent. If the MCP server was restarted during a task, resume its claim on that task.
-
-        The claim is read from a local file, in which the previous server process saved it.
-        """
+        """Prepare to serve an agent. If this MCP server was restarted during a task, resume the saved claim."""
         # Process ids get reused, so the start time is part of the name.
         parent = os.getppid()
         program = f"{self._principal[:40]}@{platform.node()[:40]}:{parent}:{started_at(parent)}"
@@ -101,7 +98,7 @@ class Session:
                         await self._renew(self._claim)
 
     async def leave(self) -> None:
-        """Release the current task and delete the session file. This is called when the session ends."""
+        """Clean up when the agent disconnects: put its task back in the queue, and delete the saved claim."""
         async with self._lock:
             if self._claim is not None:
                 with suppress(RecoveryError):
@@ -193,9 +190,9 @@ class Session:
             await self._queue.fail(claim, end["reason"], retryable=end["try_again"])
 
     async def send(self, to: str, prompt: str, data: Any, key: str | None, title: str | None = None) -> dict[str, Any]:
-        """Send a task on the agent's behalf, and return its id and whether it was a duplicate.
+        """Send a task for the agent. Return the new task's id, and whether it was a duplicate.
 
-        While the agent is working on a task, sending the same payload to the same queue again is idempotent.
+        An agent that is working on a task can safely repeat an identical call: no second task is created.
         """
         if to not in self._role.sends_to:
             raise ValueError(f"You can send to {', '.join(self._role.sends_to)} only.")
@@ -286,10 +283,7 @@ def answer_of(task: Task) -> dict[str, Any]:
 
 
 def hold_session(program: str) -> tuple[str, TextIO]:
-    """Open the file in which this MCP server saves its claim, and lock it so that no other server uses it.
-
-    Return the worker name under which this server claims tasks, and the open file.
-    """
+    """Choose an unused worker name for this MCP server. Return the name, and a locked file for saving its claim."""
     sessions = make_data_folder("sessions")
     number = 0
     # One program may run several servers, so take the first of its session files that is not locked.
@@ -330,11 +324,11 @@ class Tools:
         return await self._answer(self.session.next_task(wait_seconds))
 
     async def finish_task(self, task: str, result: Any) -> str:
-        """Store the result of your task. Its sender gets it."""
+        """Finish your task, and store the result for the task's sender."""
         return await self._answer(self.session.end_task(task, result=result))
 
     async def fail_task(self, task: str, reason: str, try_again: bool = True) -> str:
-        """Say that your task could not be done. try_again: whether another attempt may go better."""
+        """Report that your task could not be done. Set try_again to false if another attempt would not help."""
         return await self._answer(self.session.end_task(task, reason=reason, try_again=try_again))
 
     async def send_task(
@@ -344,7 +338,7 @@ class Tools:
         return await self._answer(self.session.send(to, prompt, data, key, title))
 
     async def get_result(self, id: str, wait_seconds: int = 0) -> dict[str, Any]:  # noqa: A002 - as send_task calls it
-        """Ask what has become of a task that you sent. Wait up to wait_seconds (at most 50) for its end."""
+        """Get the state and result of a task that you sent. Wait up to wait_seconds (at most 50) for it to end."""
         return await self._answer(self.session.result(id, wait_seconds))
 
     async def _answer(self, work: Awaitable[R]) -> R:
@@ -390,7 +384,7 @@ def serve(url: str, table_prefix: str, role: Role, **limits: Any) -> None:
 
 
 def add_tools(server: Any, tools: Tools, role: Role) -> None:
-    """Register the tools that this agent is allowed to use with the MCP server."""
+    """Give the MCP server the tools that this agent may use."""
     from mcp.server.mcpserver.exceptions import ToolError
     from mcp.types import ToolAnnotations
 
@@ -420,6 +414,6 @@ def add_tools(server: Any, tools: Tools, role: Role) -> None:
 
 
 async def end(session: Session) -> None:
-    """Handle SIGTERM by releasing the session's task and then exiting the process."""
+    """Handle SIGTERM: put the agent's task back in the queue, and exit."""
     await session.leave()
     os._exit(0)

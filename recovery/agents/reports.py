@@ -275,7 +275,7 @@ def last_error(log: Sequence[Event]) -> str:
 
 
 def tokens(usage: Mapping[str, Any] | None) -> int | None:
-    """Return the total number of input and output tokens in a usage record, or None if the record is empty."""
+    """Add up the model's input and output tokens in an event's `usage` field. Return None if the field is empty."""
     counts = _object(usage)
     return sum(int(_number(counts.get(name)) or 0) for name in TOKEN_COUNTS) if counts else None
 
@@ -311,7 +311,7 @@ def _list(value: object) -> list[object]:
 def _text(value: object) -> str:
     """Return the value if it is a string, or "" otherwise.
 
-    Lone surrogates are replaced, because they cannot be stored. They occur when JavaScript truncates a string.
+    Invalid Unicode is replaced, because it cannot be stored. It occurs when JavaScript cuts an emoji in half.
     """
     return re.sub("[\ud800-\udfff]", "\ufffd", value) if isinstance(value, str) else ""
 

@@ -21,7 +21,7 @@ def explain(
 
 
 def with_former_check(words: list[str], flag: str) -> list[str]:
-    """Replace a `--check` that has no value with `flag` (`--check-options`) in the command-line arguments.
+    """Translate a bare `--check` on the command line to its new name, `--check-options`.
 
     In earlier releases, `recovery work --check` only validated the options. Now `--check` takes a command.
     """

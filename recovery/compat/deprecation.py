@@ -51,10 +51,7 @@ def accepts_settle(method: F) -> F:
 
 
 def _with_warning(method: F, warn_of_call: Callable[[Mapping[str, Any]], None]) -> F:
-    """Wrap a method so that each call first runs `warn_of_call`, which can emit a deprecation warning.
-
-    The callback receives the call's keyword arguments, so that it can check for a deprecated one.
-    """
+    """Wrap a method so that each call first runs `warn_of_call(kwargs)`, which can emit a deprecation warning."""
 
     @wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:

@@ -10,9 +10,9 @@ from recovery.compat.deprecation import deprecated, warn
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """The transaction type that is passed to the deprecated `queue.run()` method.
+    """The transaction options of the deprecated `queue.run()` method.
 
-    It specifies whether the transaction writes, and whether it may be retried after a COMMIT with an unknown outcome.
+    `write` says whether the transaction writes. `repeat` allows running it again if the outcome of COMMIT is unknown.
     """
 
     write: bool

@@ -82,7 +82,7 @@ def trim_to_shape(value: Any, shape: Shape | None) -> Any:
 
 
 def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str | None:
-    """Return the first route or field in a request that is too new for a protocol 1 service, or None."""
+    """Check an HTTP request against version 1 of the protocol. Return the first unsupported route or field, or None."""
     for route, (accepted, _) in V1_ROUTES.items():
         if re.fullmatch(re.sub(r"{\w+}", "[^/]+", route), f"{method} {path}"):
             return next((name for name in names if name not in accepted.split()), None)
@@ -90,9 +90,9 @@ def missing_in_v1_service(method: str, path: str, names: Iterable[str]) -> str |
 
 
 def without_traces(body: Any) -> Any:
-    """Return a request body without its `traceparent` fields, which a protocol 1 service (release 2c0ea14) lacks.
+    """Remove the `traceparent` fields from an HTTP request body, for an old service (protocol 1, release 2c0ea14).
 
-    The library adds these fields without being asked, so dropping them is better than failing the user's call.
+    The library adds them automatically, so dropping them is better than failing the user's call.
     """
     if isinstance(body, list):
         return list(map(without_traces, body))
@@ -104,10 +104,9 @@ def without_traces(body: Any) -> Any:
 
 
 def without_carried(body: Any) -> Any:
-    """Return a request body without its `carried` fields, which services up to release 0.4.0 do not support.
+    """Remove the sender's context variables (`carried`) from an HTTP request body, for services up to release 0.4.0.
 
-    These fields hold the sender's context variables. The App adds them to messages automatically, so dropping them is
-    better than failing the user's call.
+    The App adds them automatically, so dropping them is better than failing the user's call.
     """
     if isinstance(body, list):
         return list(map(without_carried, body))
@@ -118,10 +117,10 @@ def without_carried(body: Any) -> Any:
 
 
 def without_step_facts(update: Update) -> Update:
-    """Remove the workflow details that a service of release 0.2.0 (97fd088) cannot store from a worker's task update.
+    """Adapt a worker's task update for an old HTTP service (release 0.2.0, 97fd088).
 
-    That release does not record whether a workflow step is a cleanup, that is, was taken while handling an exception.
-    It also lacks some kinds of `StepNote`. Those are replaced with the closest kind that it has, or dropped.
+    That release lacks the `is_cleanup` flag of steps and some kinds of `StepNote`. The flag is cleared, and those notes
+    are converted or dropped.
     """
     nearest = {Note.CLEANUP_SKIPPED: Note.NOT_REACHED, Note.NOT_COMPARABLE: Note.UNKNOWN_ARGUMENTS}
     notes = update.notes and [
@@ -133,9 +132,9 @@ def without_step_facts(update: Update) -> Update:
 
 
 def for_unnamed_steps(update: Update) -> Update:
-    """Remove the workflow details that a service of release 688dd75 cannot store from a worker's task update.
+    """Adapt a worker's task update for an old HTTP service (release 688dd75).
 
-    These are the arguments of the workflow's new step, and all `StepNote` records.
+    That release cannot store `StepNote` records or the arguments of workflow steps, so they are removed.
     """
     # If the handler wrapped the failure in its own error, omit the failed step: the service would delete the steps
     # after it.

@@ -32,7 +32,7 @@ class FormerLoopMethods:
         self.connection_restored()
 
     def note(self) -> None:
-        """Do nothing. `Worker` overrides this deprecated method to send a heartbeat. `Dispatcher` sends none."""
+        """A deprecated hook for sending a heartbeat. Only `Worker` implements it."""
 
 
 class FormerWorkerMethods:

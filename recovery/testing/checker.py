@@ -21,9 +21,9 @@ RULES: Final[Mapping[str, rules.Rule]] = MappingProxyType(
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """Counts the calls whose caller never learned whether they succeeded, for example because it was killed.
+    """Counts the calls that never reported an outcome, for example because the process was killed.
 
-    According to the final tables, `done` of these calls took effect, and `not_done` did not.
+    `done` is the number that took effect anyway, and `not_done` is the number that did not.
     """
 
     done: int

@@ -98,9 +98,9 @@ class Evidence:
 
     @cached_property
     def effect_counts(self) -> Counter[str]:
-        """How many times each reply took effect at the receiver, by reply id.
+        """How many times the receiving application processed each reply, by reply id.
 
-        If the receiver has no table of its own for this, its receipts are counted.
+        The counts come from the application's own table if the test names one, and otherwise from the receipts table.
         """
         effects = self.receiver.own_effects
         return Counter(self.receipt_by_id.keys() if effects is None else effects)
@@ -119,17 +119,17 @@ class Evidence:
         return dict(sorted(claims.items()))
 
     def was_put_off_again(self, key: ClaimKey) -> bool:
-        """Return whether a claim is missing from the task's stored history for a legitimate reason.
+        """Return whether a claim was deliberately left out of the journal.
 
-        While a task function is paused, workers repeatedly claim its tasks and put them back. The history keeps only
-        the last claim of such a series.
+        While a task function is paused, workers claim and release its tasks over and over. The journal keeps only the
+        last of these claims.
         """
         later = (row for other, row in self.stored_claims.items() if other[:2] == key[:2] and other.fence > key.fence)
         return key not in self.stored_claims and next(later, {}).get("kind") == "function_paused"
 
     @cached_property
     def grants(self) -> list[Grant]:
-        """All claims that the test's processes and handlers received, according to their history files."""
+        """Every claim that a process reported receiving during the test."""
         return [
             Grant(
                 ClaimKey(subject_of(call), claim["task_id"], claim["fence"]),
@@ -144,10 +144,7 @@ class Evidence:
 
     @cached_property
     def maybe_resumed(self) -> set[ClaimKey]:
-        """The stored claims that can be explained by a recorded call of `queue.resume()`.
-
-        This is not certain for every claim, because a call whose response was lost may still have created one.
-        """
+        """The claims that `queue.resume()` created, or may have created if its response was lost."""
         keys = set()
         for call in self.named("resume"):
             # Include calls that raised Fenced. A call whose response was lost is retried, and the retry can fail
@@ -171,9 +168,9 @@ class Evidence:
 
     @cached_property
     def requests(self) -> dict[tuple[str, str], list[Operation]]:
-        """The recorded operations that can explain why a task was created, finished or cancelled.
+        """Maps `(task_id, change)` to the recorded calls that could have caused that change.
 
-        They are keyed by `(task_id, change)`, where `change` is "received" (created), "done" or "cancelled".
+        `change` is "received" (the task was created), "done" or "cancelled".
         """
         requests = defaultdict(list)
         for call in self.named("receive", "cancel", "answer", "handle", *FINISHING):
@@ -195,10 +192,10 @@ class Evidence:
         return task_ids
 
     def _cancelled_by(self, call: Operation) -> list[str]:
-        """Return the ids of the tasks whose cancellation can be explained by a recorded send with the `if_open` option.
+        """Return the ids of the tasks that a `send(if_open=...)` call may have cancelled.
 
-        With "skip" or "unique", the only candidate is the new task itself. Otherwise they are the tasks that it
-        replaced.
+        With "skip" or "unique", the call can cancel only its own new task. Otherwise it cancels the tasks that it
+        replaces.
         """
 
         def sender_queue_and_key(task_id: str) -> tuple[object, ...]:
@@ -219,7 +216,7 @@ class Evidence:
         ]
 
     def with_retries(self, task_id: str) -> Iterator[Row]:
-        """Yield the row of a task, followed by the row of each successive retry (clause 5.8)."""
+        """Yield a task's row, then the rows of the tasks created by retrying it (contract clause 5.8)."""
         while task_id in self.task_by_id:
             yield self.task_by_id[task_id]
             task_id = digest([self.message_by_id.get(task_id, {}).get("sender"), RETRY_PREFIX + task_id])
@@ -266,7 +263,7 @@ def subject_of(call: Operation) -> str:
 
 
 def claim_key(call: Operation) -> ClaimKey:
-    """Return the `ClaimKey` that identifies the claim which a recorded call, such as `finish(claim)`, received."""
+    """Identify the claim that was passed to a recorded call, such as `finish(claim)`."""
     return ClaimKey(subject_of(call), call.asked["task_id"], call.asked["fence"])
 
 

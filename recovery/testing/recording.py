@@ -47,9 +47,9 @@ class Recorded:
 
     @contextmanager
     def _operations(self, name: str, items: Sequence[Mapping[str, Any]]) -> Iterator[list[Pending]]:
-        """Record a batch call in the history file as one operation per item, and yield those operations.
+        """Record each item of a batch as a separate operation, and yield the operations.
 
-        If the `with` block raises an error, the error is recorded as the outcome of every operation.
+        If the `with` block raises an error, it is recorded for all of them.
         """
         operations = [self.history.invoke(name, **asked) for asked in items]
         try:
@@ -138,10 +138,9 @@ class RecordedQueue(Recorded):
         self.note("answer", lambda: self.queue.answer(task_id, answer, by), lambda _: {}, **asked)
 
     def inspect(self) -> None:
-        """Look for tasks that wait without a reason or fail to wait, and write them to the history file.
+        """Record any task that is in the wrong state now, such as one still suspended after its children have ended.
 
-        An example is a task that is still suspended after all its child tasks have ended. Periodic maintenance repairs
-        such tasks, so the final tables would not reveal them.
+        Call this during the test, because periodic maintenance repairs such tasks before the final check.
         """
         tables = self.queue.settings.tables
         read = partial(read_open_tasks, prefix=f"{tables.schema}.{tables.prefix}" if tables.schema else tables.prefix)
@@ -202,7 +201,7 @@ def record_result(history: History, claim: Claim, result: Any) -> None:
 
 
 def record_step(history: History, claim: Claim, step: int, *results: Any) -> None:
-    """Record in a history file the results that a workflow step returned to its handler. Step numbers start at 1."""
+    """Record a workflow step's results in a history file. Step numbers start at 1."""
     history.invoke("step", task_id=claim.task_id, step=step).ok(results=list(map(digest, results)))
 
 

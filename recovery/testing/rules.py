@@ -39,7 +39,7 @@ CLOCK_SECONDS: Final = 0.001
 
 
 def acknowledged_is_stored(run: Evidence) -> Findings:
-    """Check that each acknowledged message is stored unchanged, and was reported as new at most once [2.7, 2.10]."""
+    """Check that each acknowledged message is stored unchanged, and that resends count as duplicates [2.7, 2.10]."""
     new: Counter[str] = Counter()
     for call in run.answered("receive"):
         name = f"task {task_of(call)}"
@@ -52,7 +52,7 @@ def acknowledged_is_stored(run: Evidence) -> Findings:
 
 
 def task_has_inbox(run: Evidence) -> Findings:
-    """Check that messages and tasks match one to one, and that a task id hashes its sender and message id [2.9]."""
+    """Check that messages and tasks match one to one, and that each task id is derived from its message [2.9]."""
     for task_id in run.message_by_id.keys() ^ run.task_by_id.keys():
         yield f"task {task_id}", "only one of message and task is stored"
     for task_id, message in run.message_by_id.items():
@@ -64,7 +64,7 @@ def task_has_inbox(run: Evidence) -> Findings:
 
 
 def one_terminal_state(run: Evidence) -> Findings:
-    """Check that a task or reply never changes its state after an operation reported that state as final [5.4, 7.9]."""
+    """Check that tasks and replies never leave a final state, such as `done` or `sent` [5.4, 7.9]."""
     for call in run.answered(*GIVING_UP):
         rows = run.task_by_id if subject_of(call) == TASK else run.reply_by_task
         confirmed = call.answered["state"]
@@ -125,9 +125,9 @@ def fences_increase(run: Evidence) -> Findings:
 
 
 def leases_never_overlap(run: Evidence) -> Findings:
-    """Check that a task or reply is not claimed again while its previous lease is still valid [3.2, 4.3].
+    """Check that no two leases on the same task or reply overlap [3.2, 4.3].
 
-    An earlier claim is allowed if the previous worker gave up its claim, or replaced it by calling `queue.resume()`.
+    A lease ends early if its worker gives up the claim or calls `queue.resume()`.
     """
     given_up = {claim_key(call) for call in run.named(*GIVING_UP, events=NOT_REFUSED)}
     resumed = {grant.key for grant in run.grants if grant.operation.name == "resume"}
@@ -171,10 +171,7 @@ def attempts_in_bounds(run: Evidence) -> Findings:
 
 
 def hops_in_bounds(run: Evidence) -> Findings:
-    """Check that no task ran if it was nested `max_hops` or more levels deep.
-
-    A message's `hops` field is that depth: a child task has one more hop than its parent.
-    """
+    """Check that no task ran at a depth of `max_hops` or more. A child task is one level deeper than its parent."""
     for task_id, message in run.message_by_id.items():
         state = run.task_by_id.get(task_id, {}).get("state")
         if message["hops"] >= run.max_hops and state not in ("hop_limit", "expired"):
@@ -209,7 +206,7 @@ def answered_is_recorded(run: Evidence) -> Findings:
 
 
 def moves_are_asked_for(run: Evidence) -> Findings:
-    """Check that every message, cancellation and result in the database comes from a recorded operation."""
+    """Check that tasks were created, finished or cancelled only by recorded calls."""
     for task_id, task in run.task_by_id.items():
         # For tasks that have a root task, only results are checked.
         is_in_chain = run.message_by_id.get(task_id, {}).get("root") is not None
@@ -232,7 +229,10 @@ def refused_changed_nothing(run: Evidence) -> Findings:
 
 
 def unknown_is_one_of_two(run: Evidence) -> Findings:
-    """Check that every stored claim reached the process that requested it, unless the database's response was lost."""
+    """Check that workers knew about all the claims stored under their names.
+
+    A worker may miss a claim only if its call had an unknown outcome, as after a lost connection.
+    """
     allowed = {call.asked["owner"]: 0 for call in run.named(*CLAIMING, "dispatch_once")}
     for call in (*run.named(*CLAIMING, events=(UNKNOWN,)), *run.named("dispatch_once")):
         allowed[call.asked["owner"]] += call.asked["limit"]
@@ -243,7 +243,7 @@ def unknown_is_one_of_two(run: Evidence) -> Findings:
 
 
 def no_other_error(run: Evidence) -> Findings:
-    """Check that operations raised only the errors that the contract allows for faults and races [10.1]."""
+    """Check that no call raised an unexpected error. The contract lists the expected ones [10.1]."""
     for call in run.operations:
         too_late = ("WrongState",) if call.name in ("answer", "retry") else ()
         if call.answered.get("error") not in (None, *EXPECTED_ERRORS, *too_late) and not call.answered.get("closed"):
@@ -252,7 +252,7 @@ def no_other_error(run: Evidence) -> Findings:
 
 
 def journal_replays(run: Evidence) -> Findings:
-    """Check that a task's stored history omits no claim: their fencing tokens must be consecutive [3.4, 8.3]."""
+    """Check that the journal omits no claim, by looking for gaps in each task's fencing tokens [3.4, 8.3]."""
     # After a purge or a restore, the fences of new tasks begin higher.
     first_fence = 1 + max((row["fence"] for row in run.queue.journal if not row["number"]), default=0)
     for key in run.stored_claims:

@@ -194,10 +194,9 @@ class _DrainingState(WorkerState):
 
 
 class _RequestState(_DrainingState):
-    """The state of the test worker that `run_request()` uses to run a whole workflow.
+    """Keeps a workflow moving during `run_request()`.
 
-    Whenever no task is claimable, it answers a question, emits an event or advances the clock, so that the workflow can
-    continue.
+    Whenever no task can run, this class answers a question, emits an event or advances the clock.
     """
 
     task_id: str
@@ -254,7 +253,7 @@ class _RequestState(_DrainingState):
         return bool(waits)
 
     def _seconds_until_starts(self, queues: set[str]) -> dict[str, float]:
-        """Return the seconds until each queue may start a task, for the queues that are rate-limited or on hold."""
+        """Map each throttled queue to the number of seconds until it may start another task."""
         rows = database_runtime(self.queue).read(
             lambda connection: LimitRepository(Unit(connection, self.queue.settings)).of_queues(queues)
         )
@@ -264,8 +263,8 @@ class _RequestState(_DrainingState):
 class _DrainingWorker(Worker):
     """The worker that runs handlers in tests.
 
-    After `redirect`, the worker and its handlers can share the test's one connection. The worker then runs one task at
-    a time and renews no leases, so that it never uses the connection concurrently with a handler.
+    Under `redirect()`, it shares one database connection with the handlers. To avoid concurrent use of that connection,
+    it runs one task at a time and renews no leases.
     """
 
     _state_class = _DrainingState

@@ -13,9 +13,9 @@ from recovery.testing.tables import Row
 
 
 def stranded(tasks: Iterable[Row]) -> Findings:
-    """Yield a violation for each open task that is wrongly suspended, blocked or unblocked.
+    """Yield a violation for each open task that breaks one of two rules about waiting.
 
-    A task must be suspended exactly when it has an open child task. Among open tasks with the same key, all but one
+    A task must be suspended if, and only if, it has an open child task. Among open tasks with the same key, all but one
     must be blocked.
     """
     open_tasks = [task for task in tasks if task["ended_at"] is None]
@@ -31,11 +31,7 @@ def stranded(tasks: Iterable[Row]) -> Findings:
 
 
 def waits_for_something(run: Evidence) -> Findings:
-    """Check that no task waits without a reason, or fails to wait when it should.
-
-    A task must be suspended exactly when it has an open child task. Open tasks with the same key run one at a time, so
-    all but one of them must be blocked.
-    """
+    """Check that tasks were suspended or blocked exactly when they had another task to wait for."""
     yield from stranded(run.queue.tasks)
     # Also check snapshots from during the run, because the sweep repairs a lost wake-up before the final tables are
     # read.

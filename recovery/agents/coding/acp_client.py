@@ -91,7 +91,7 @@ class Client:
         return schema.RequestPermissionResponse(outcome=outcome)
 
     def _merge_call(self, update: schema.ToolCallUpdate) -> dict[str, Any]:
-        """Apply an update from the agent to the record of a tool call, and return the call's kind and title."""
+        """Update the remembered kind and title of an agent's tool call, and return them."""
         call = self._calls.setdefault(update.tool_call_id, {"kind": "other", "title": ""})
         has_new_title = update.title not in (None, call["title"])
         call.update(kind=update.kind or call["kind"], title=update.title or call["title"])
@@ -227,7 +227,7 @@ class Turn:
 
 
 def modes_in_config(opened: Opened) -> dict[str, str]:
-    """Return the modes in an agent session's config options, as `{mode: id of the config option}`."""
+    """Map each mode that the agent offers, such as "plan", to the id of the setting that selects it."""
     option_ids: dict[str, str] = {}
     for option in opened.config_options or ():
         # A mode option is identified by its category, or else by its id. Its choices may be grouped.

@@ -179,19 +179,15 @@ class AgentHandler:
         return result_of(report) | ({} if self._check is None else {"check": self._check.command})
 
     def _earlier_run(self, claim: Claim) -> Path | None:
-        """Return the folder of the agent process that an earlier attempt started, or None if there is none.
-
-        Any `--check` commands that the earlier attempt left running are stopped first.
-        """
+        """Return an earlier attempt's output folder, or None. Stop any `--check` command that it left running."""
         if (earlier := self._runs.earlier(claim)) is not None:
             end_checks(self._runs, earlier)
         return earlier
 
     def _open_worktree(self, repository: Path, claim: Claim) -> tuple[Worktree, Claim]:
-        """Open or create the task's git worktree, and return it with the updated claim.
+        """Open or create the task's git worktree, and record it so that later attempts use the same one.
 
-        The worktree's name and starting commit are saved in the task's checkpoint, so later attempts reuse the
-        worktree.
+        Return the worktree and the updated claim.
         """
         checkpoint = checkpoint_of(claim)
         parent_result = self._result_of_parent(claim)
@@ -229,10 +225,7 @@ class AgentHandler:
         return worktree, claim
 
     def _discard(self, claim: Claim, worktree: Worktree) -> None:
-        """Remove a damaged git worktree, so that it can be created again.
-
-        If the worktree may hold unsaved work, the new one will lack that work, so the agent has to start the task over.
-        """
+        """Remove a damaged git worktree. If it may have held uncommitted work, make the agent start the task over."""
         # The earlier run's answer and session describe the work that is lost, so they must not be reused.
         if worktree.may_have_work() and (earlier := self._runs.earlier(claim)) is not None:
             self._runs.stop(claim, earlier)
@@ -240,10 +233,9 @@ class AgentHandler:
         worktree.discard()
 
     def _get_answer(self, payload: Any, claim: Claim, place: Path, earlier: Path | None) -> tuple[Report, Path]:
-        """Get the agent's answer to a task. Return the agent's report and the folder that holds its output.
+        """Have the agent answer a task, continuing an earlier attempt's work if possible.
 
-        If possible, this reuses the agent process of an earlier attempt. Otherwise it resumes the agent's session, or
-        starts a new one.
+        Return the agent's `Report` and its output folder.
         """
         with release_on_worker_fault(began=False):
             conversation = Conversation(self._queue, claim, self._name)
@@ -268,14 +260,14 @@ class AgentHandler:
         return report, run
 
     def _needs_new_session(self, conversation: Conversation, session: str) -> bool:
-        """Return whether the agent's arguments have changed in a way that a resumed session might ignore."""
+        """Return whether the agent needs a new session in order to apply changed command-line arguments."""
         return not self._profile.applies_new_arguments and conversation.had_other_arguments(session, self._fingerprint)
 
     def _take_over(self, claim: Claim, conversation: Conversation, spending: Spending, run: Path) -> Report | None:
-        """Take over the agent process of an earlier attempt. Return its report if it completed the task, or None.
+        """Wait for an agent that an earlier attempt started. Return its `Report`, or None if it must run again.
 
-        Raises Suspended if the agent asked to wait for other tasks or for a person. Raises Failed if the agent failed
-        with a non-retryable error.
+        Raises Suspended if the agent asked to wait for child tasks or a person. Raises Failed for a non-retryable
+        error.
         """
         is_usable = self._runs.can_take_over(claim, run)
         if _run_options(run).get("step", FIRST_STEP) != conversation.next_step:
@@ -359,7 +351,7 @@ class AgentHandler:
             raise
 
     def _settle(self, conversation: Conversation, spending: Spending, run: Path) -> Report:
-        """Record the cost and command-line arguments of a finished agent run, and return its report with the cost."""
+        """Read the `Report` of an agent that has exited, and record the agent's cost and command-line arguments."""
         report = self._read(run)
         session = _session_of(report, run)
         if session is not None and (fingerprint := _run_options(run).get("arguments")):
@@ -369,7 +361,7 @@ class AgentHandler:
         return replace(report, run_cost_usd=spending.settle(run, report, session))
 
     def _tools(self, run: Path) -> list[str]:
-        """Write the settings file for `recovery mcp`, and return the arguments that make the agent load its tools."""
+        """Configure the `recovery mcp` server, and return the command-line arguments that connect the agent to it."""
         settings = self._queue.settings
         role = {"principal": settings.principal, "to": self._sends_to, "table_prefix": settings.table_prefix}
         limits = {"chain_tasks_max": settings.chain_tasks_max, "max_hops": settings.max_hops}
@@ -441,7 +433,7 @@ def has_tools(agent: str) -> bool:
 
 
 def result_of(report: Report) -> dict[str, Any]:
-    """Build a task result from an agent's answer and, if reported, its token count, cost and denied tools."""
+    """Convert an agent's `Report` to the task's result, such as `{"answer": "Done.", "cost_usd": 0.12}`."""
     facts = {
         "tokens": report.tokens,
         "cost_usd": report.run_cost_usd,

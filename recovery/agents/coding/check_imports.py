@@ -38,11 +38,9 @@ class ImportWatch:
         self._files = {PurePath(name) for name in git_records(checkout.folder, "ls-files", "-z", "*.py")}
 
     def start(self, command: str) -> dict[str, str]:
-        """Return the environment variables that make the `--check` command record where it imports modules from.
+        """Set up import recording for the `--check` command, and return the environment variables that enable it.
 
-        This also installs the script that does the recording. `warning` later uses the record to detect that the wrong
-        copy of the project was tested. Nothing is recorded if the project has no Python files, or if it uses PYTHONPATH
-        itself.
+        Recording relies on PYTHONPATH, so it is skipped for projects that use that variable themselves.
         """
         search = ("grep", "--quiet", "-I", "PYTHONPATH", "--", ":!*.md", ":!*.rst")
         # Setting PYTHONPATH would override a project's default, such as `PYTHONPATH ?= src`.
@@ -53,7 +51,7 @@ class ImportWatch:
         return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
     def warning(self) -> str | None:
-        """Return a warning if `--check` imported a project module from outside the agent's commit, or else None."""
+        """Return a warning if `--check` imported the wrong copy of the project, or else None."""
         names = _module_names(self._files)
         for line in dict.fromkeys(read_stream(self._observer.with_name("imports")).splitlines()):
             with suppress(OSError, ValueError):  # A line may be cut short, and a temporary environment may be gone.
@@ -64,10 +62,7 @@ class ImportWatch:
         return None
 
     def _is_in_other_copy(self, file: Path) -> bool:
-        """Return whether an imported file comes from a copy of the project that `--check` is not meant to test.
-
-        Those copies are the agent's worktree and the user's own checkout.
-        """
+        """Return whether a project file was imported from the wrong place: the agent's or the user's working copy."""
         return any(file.is_relative_to(top) and file.relative_to(top) in self._files for top in self._other_copies)
 
     def _is_from_commit(self, file: Path) -> bool:
@@ -78,7 +73,7 @@ class ImportWatch:
 
 
 def _module_names(files: set[PurePath]) -> set[str]:
-    """Return the names of the project's top-level packages, and of the modules in its root or in a `src` folder."""
+    """Return the project's top-level import names, such as `shop` for `src/shop/__init__.py`."""
     packages = {file.parent for file in files if file.name == "__init__.py"}
     names = {path.name for path in packages if packages.isdisjoint(path.parents) and "tests" not in path.parts}
     names |= {file.stem for file in files if file.parent.name in ("", "src")}

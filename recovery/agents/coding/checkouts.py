@@ -81,9 +81,9 @@ class Checkout:
                 handlers.log(f"[check] Warning: {warning}")
 
     def _fill(self, repository: Path) -> list[Path]:
-        """Add a repository's submodules and git-ignored dependencies to the checkout, from the agent's worktree.
+        """Copy submodules and dependencies, such as `node_modules`, from the agent's worktree into this checkout.
 
-        Return the original paths of the copied dependencies.
+        Return the source paths of the dependencies.
         """
         # `repository` is a path relative to the worktree's root.
         source = self.worktree / repository
@@ -157,6 +157,6 @@ def _prefix(agent_run: Path) -> str:
 
 
 def remove_checkouts(agent_run: Path) -> None:
-    """Delete the temporary checkouts that interrupted `--check` commands left behind for one agent run."""
+    """Delete the temporary checkouts left over from testing one agent's work with `--check`."""
     for folder in (data_folder() / WORKTREES).glob(f"{_prefix(agent_run)}*"):
         remove_folder(folder)

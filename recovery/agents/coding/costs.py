@@ -30,10 +30,7 @@ The cost may be derived from the session's total, which later runs change, so it
 
 
 class Spending:
-    """Records what an agent costs during one attempt, and enforces the task's budget.
-
-    If the attempt finds an agent process that an earlier attempt started, it records that process's cost too.
-    """
+    """Records what a coding agent spends on a task, and enforces the task's budget."""
 
     def __init__(self, queue: Queue, claim: Claim, conversation: Conversation, profile: Profile, name: str) -> None:
         self._queue = queue
@@ -66,10 +63,9 @@ class Spending:
         return self._report(run, usd, is_new=True)
 
     def limited(self, arguments: Sequence[str]) -> list[str]:
-        """Return the agent's arguments, plus an option that limits its spending to the remaining budget.
+        """Return the agent's command-line arguments, with a spending limit added if the agent supports one.
 
-        Nothing is added if there is no budget, if the agent has no such option, or if the user set a lower limit.
-        Raises Failed if the budget is spent.
+        The limit is the task's remaining budget, and never overrides a lower one. Raises Failed if the budget is spent.
         """
         if (cost := self._request_cost()) is None or cost.budget_usd is None:
             return list(arguments)
@@ -93,9 +89,9 @@ class Spending:
         return Failed(f"{self._name} has stopped at its budget{spent}", report.error, retryable=False)
 
     def _request_cost(self) -> RequestCost | None:
-        """Store this attempt's costs, and return the total spent so far. Return None if the task has no budget.
+        """Store this attempt's costs, and return how much of the budget is used. Return None if there is no budget.
 
-        The total covers the whole request: the top-level task, its descendants and their retries.
+        The root task, its descendants and their retries all share one budget.
         """
         if self._claim.budget_usd is None:
             return None

@@ -33,9 +33,9 @@ WRONG_ARGUMENTS: Final = (
 
 
 def obstacle(name: str, report: Report, output: str, profile: Profile | None = None) -> Postponed | None:
-    """Return an exception that pauses the worker if the agent's failure would affect every task, or else None.
+    """Detect an agent failure that would affect every task, such as a usage limit or a missing login.
 
-    Examples are a usage limit, a missing login and an unreachable model.
+    Return an exception that pauses the worker, or None for any other failure.
     """
     profile = profile or PROFILES[name]
     status = report.status or 0
@@ -68,9 +68,9 @@ def obstacle(name: str, report: Report, output: str, profile: Profile | None = N
 
 
 def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> Exception | None:
-    """Return the exception for an agent that could not open a session or that stopped early, or else None.
+    """Convert an agent's error code to an exception, or return None if the code is not handled here.
 
-    An agent stops early if, for example, its model refuses the task.
+    This handles two cases: the agent could not open a session, or it gave up, as when the model refuses a task.
     """
     if report.error_code == NOT_STARTED:
         cause = report.error.rstrip(".") or f"it has ended. Check that the command speaks ACP, and see {run / 'errors'}"
@@ -84,9 +84,9 @@ def protocol_failure(name: str, report: Report, run: Path, profile: Profile) -> 
 
 
 def unknown_ending(name: str, report: Report, run: Path, profile: Profile) -> Failed:
-    """Return the error for an agent that stopped for a reason that this release does not recognize.
+    """Build the error to raise when `recovery` cannot tell why an agent stopped.
 
-    The error is not retryable, because the agent may have done its work and another attempt would repeat it.
+    The error is not retryable, because the agent may already have done the work.
     """
     how = report.unknown_ending or "exit code 0, but no known last event"
     return Failed(

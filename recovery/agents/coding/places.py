@@ -102,9 +102,9 @@ class Worktree:
         return is_new
 
     def _return_to_branch(self) -> None:
-        """Check out the task's branch again, in a worktree that was left with a detached HEAD after a task ended.
+        """Check out the task's branch in a leftover worktree, so that the agent can work there again.
 
-        Raises Failed if the branch and the worktree have both received new commits, and have diverged.
+        Raises Failed if the worktree's commits and the branch have diverged.
         """
         is_untouched = self.head() == read_stream(self._kept)
         if not self.has_branch() or (not is_untouched and self._is_ancestor(self.branch, "HEAD")):
@@ -124,10 +124,7 @@ class Worktree:
             raise Failed(remedy, str(error), retryable=False) from error
 
     def _remove_files_added_on_branch(self) -> None:
-        """Delete untracked files that also exist, with identical contents, on the task's branch.
-
-        Git would otherwise refuse to check out the branch.
-        """
+        """Delete untracked files that would block `git checkout`, if the task's branch has identical copies."""
         added = ("diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", "HEAD", self.branch, "--")
         for name in git_records(self.folder, *added):
             if (self.folder / name).is_file():
@@ -176,9 +173,9 @@ class Worktree:
 
     @property
     def _kept(self) -> Path:
-        """The path of a marker file that exists if the worktree was kept after its task ended, due to unsaved work.
+        """The file that marks a worktree as kept because of unsaved work.
 
-        The file holds the commit id of HEAD at that time, so that later commits in the worktree can be detected.
+        The file records the worktree's HEAD, so that later commits can be detected.
         """
         return self.folder.with_name(f"{self.folder.name}.kept")
 
@@ -196,9 +193,9 @@ class Worktree:
         return not self._unfinished.exists()
 
     def discard(self) -> None:
-        """Remove a damaged worktree and its broken git metadata, so that the worktree can be created again.
+        """Remove a damaged worktree, so that it can be created again.
 
-        If it may contain work, its files are moved aside instead of being deleted.
+        If the worktree may hold uncommitted work, its folder is renamed instead of deleted.
         """
         git_folder = common_folder(self.repository)
         if self.may_have_work():
@@ -255,9 +252,9 @@ class Worktree:
         return first_paths(sorted(str(path.relative_to(self.folder)) for path in paths))
 
     def close(self, *, keeps_branch: bool = False) -> dict[str, Any]:
-        """Remove the worktree, unless it has unsaved work. Return fields for the task's result, such as `branch`.
+        """Clean up the worktree and its branch, and return fields for the task's result, such as `branch`.
 
-        A branch without new commits is deleted too, unless the caller asks to keep it.
+        The worktree stays if it has unsaved work. The branch stays if it has new commits or `keeps_branch` is set.
         """
         commit = self.head()
         branch = git(self.folder, "branch", "--show-current")
@@ -285,9 +282,9 @@ class Worktree:
         return result | {"branch": branch}
 
     def _move_branch_to(self, commit: str) -> None:
-        """Move the task's branch to the agent's final commit, after the agent switched to another branch.
+        """Point the task's branch at a commit that the agent made on another branch.
 
-        A follow-up task starts from the task's branch, and would otherwise miss the agent's work.
+        Follow-up tasks start from the task's branch, and would otherwise miss that work.
         """
         with suppress(Failed):  # The agent may have deleted the branch, or somebody may have checked it out.
             tip = git(self.folder, "rev-parse", "--verify", f"refs/heads/{self.branch}")
@@ -320,7 +317,7 @@ def _remove_worktree(repository: Path, folder: Path) -> None:
 
 
 def first_paths(paths: Sequence[str]) -> list[str]:
-    """Shorten a list of paths for a report, and replace invalid UTF-8 so that they can be stored as JSON."""
+    """Return the first few paths, with invalid UTF-8 replaced so that they can be stored as JSON."""
     return [os.fsencode(path).decode(errors="replace") for path in paths[:LISTED_FILES_MAX]]
 
 
@@ -331,7 +328,7 @@ def subject_of(claim: Claim) -> str:
 
 
 def commit_message(claim: Claim) -> str:
-    """Return the commit message for an agent's uncommitted changes. A trailer gives the task id for `recovery show`."""
+    """Build the message for committing an agent's work: a summary of the task, and its id for `recovery show`."""
     return f"{subject_of(claim)}\n\nRecovery-Task: {claim.task_id[:12]}"
 
 
@@ -358,17 +355,14 @@ def lock_of(place: Path) -> Path:
 
 
 def last_run_in(place: Path) -> Path:
-    """Return the folder with the output of the last agent that worked in the given working directory."""
+    """Find the agent that last used a working directory, and return that agent's output folder."""
     # The run's supervisor recorded that folder in the lock file.
     return Path(os.fsdecode(lock_of(place).read_bytes()))
 
 
 @contextmanager
 def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
-    """Reserve a working folder for one task, while the agent and then the `--check` command run in it.
-
-    This blocks until the folder is free.
-    """
+    """Wait until a working folder is free, then keep other tasks out of it during the `with` block."""
 
     def try_reserve() -> bool:
         if not _try_lock(reservation):

@@ -53,7 +53,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class AgentSteps:
-    """Saves an agent's request to wait for child tasks or for a person, and executes it after the agent exits."""
+    """Lets an agent call child tasks or ask a person. The step is saved now, and executed after the agent exits."""
 
     run: Path
     sends_to: Sequence[str]
@@ -74,7 +74,7 @@ class AgentSteps:
         return (self.run / NOTED).exists()
 
     def take(self) -> None:
-        """Execute the step that the agent requested. This suspends the task by raising Suspended."""
+        """Send the child tasks or the question that the agent asked for, and raise Suspended to wait for them."""
         # Validate the step again, because the agent can modify the file from its shell.
         try:
             messages = self._messages(step := self._read())

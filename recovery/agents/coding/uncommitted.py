@@ -44,7 +44,10 @@ IGNORED: Final = "!! "
 
 
 def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Iterator[Path]:
-    """Yield the git-ignored paths that the `--check` command needs: dependencies, and matches of `--check-copy`."""
+    """Yield the git-ignored paths to copy for the `--check` command.
+
+    These are dependencies such as `node_modules`, plus anything that the user listed with `--check-copy`.
+    """
     # `top` is the root of the worktree, or of one of its submodules.
     sources = _source_folders(top)
 
@@ -82,7 +85,7 @@ def _is_cache(path: Path, top: Path) -> bool:
 
 
 def unsaved_work(top: Path) -> Iterator[Path]:
-    """Yield the paths of the work that would be lost if a worktree, or a repository inside it, were deleted."""
+    """Yield the paths that hold uncommitted or unpushed work, which deleting the worktree would destroy."""
     sources = _source_folders(top)
 
     def is_disposable(path: Path) -> bool:
@@ -171,7 +174,7 @@ def _descend(starts: Sequence[Path], *, is_leaf: Callable[[Path], bool]) -> Iter
 
 
 def _lineage(path: Path, top: Path) -> list[Path]:
-    """Return a path followed by its parent folders, stopping below the given root folder."""
+    """Return a path and its parents below `top`. For `top/a/b`, these are `top/a/b` and `top/a`."""
     return [path, *path.parents][: len(path.parts) - len(top.parts)]
 
 

@@ -1,8 +1,7 @@
 """The workflow step commands for scripts: `recovery call`, `ask`, `wait-for`, `sleep` and `once`.
 
-Each command passes its step to the worker, which executes it. When a suspended task continues, its script is run again
-from the top, and repeats all earlier step commands, so they must start quickly. This file therefore also runs as a
-standalone script, and imports only the standard library.
+Each command passes its step to the worker, which executes it. The commands must start quickly, because a script repeats
+them on every replay. This file therefore runs standalone, and imports only the standard library.
 
 The commands communicate with the worker through files in the run's `steps` folder. If the worker dies, its successor
 can read the same files:
@@ -58,7 +57,7 @@ NOT_STARTED: Final = 127
 class Parser(argparse.ArgumentParser):
     """An argument parser that raises ValueError instead of exiting.
 
-    If it exited, the calling script could mistake the usage error's exit code for the outcome of its workflow step.
+    Otherwise, a script could mistake a usage error for the outcome of a command such as `recovery call`.
     """
 
     def error(self, message: str) -> NoReturn:
@@ -200,7 +199,7 @@ def run_command(command: list[str], output: Path) -> int:
 
 
 def take_step(steps: Path, request: dict[str, Any]) -> dict[str, Any]:
-    """Send a step request to the worker, wait for the reply, and return it."""
+    """Ask the worker to execute a workflow step, and return its response."""
     with (steps / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

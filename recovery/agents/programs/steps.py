@@ -1,7 +1,7 @@
-"""Execute, in the worker, the workflow steps that a script requests with commands such as `recovery call`.
+"""The worker's side of the workflow commands for scripts, such as `recovery call`.
 
-The script writes each request to a file, as described in `step_commands`. If the worker dies while the script keeps
-running, the next worker rereads all of the requests, to catch up with the script.
+Each command describes its step in a file (see `step_commands`), and the worker executes that step. If the worker dies,
+the next worker rereads the files to catch up with the script.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ Reply = dict[str, Any]
 
 
 def prepare_steps(run: Path, search_path: str | None) -> None:
-    """Create the folder for a program's step requests, and a `recovery` launcher script for its PATH."""
+    """Create the folders and the launcher script that a program needs to use commands such as `recovery call`."""
     for name in ("steps", "bin"):
         (run / name).mkdir()
     # The launcher runs step commands directly, to avoid importing the package. Other commands go to the full CLI.
@@ -84,15 +84,15 @@ class ProgramSteps:
         """The error of the most recent failed call that was reported to the program."""
 
     def look(self) -> None:
-        """Process the program's pending step requests, then sleep briefly."""
+        """Handle any new workflow commands from the program, such as `recovery call`, then sleep briefly."""
         next(self._serving)
         self._quick_polls -= 1
         time.sleep(QUICK_POLL_SECONDS if self._quick_polls > 0 else POLL_SECONDS)
 
     def finish(self) -> None:
-        """Process the step requests that remain after the program has exited.
+        """Handle any workflow commands, such as `recovery call`, that are still pending after the program exits.
 
-        If one of these steps has to wait, the task is suspended, and the program's exit code and output are ignored.
+        Raises Suspended if one of them has to wait. The program's own result is then ignored.
         """
         self._has_ended = True
         # Start the replay, so that even a run without steps is compared with the stored steps.
@@ -199,7 +199,7 @@ class ProgramSteps:
         return {"output": step.returned[0]}
 
     def keep_output(self) -> None:
-        """Attach the output of a successful `recovery once` command to its step, so that the worker stores it."""
+        """If `recovery once COMMAND` has succeeded, keep its output as the step's result."""
         # This is also called when the run fails or is interrupted, so that the output is not lost.
         if self._running is None:
             return
@@ -214,7 +214,7 @@ class ProgramSteps:
 
 
 def _look_up_step(name: str | None, wanted: Callable[[], WantedStep]) -> Generator[None, None, Step]:
-    """Look up a step that a script requested among the task's steps in the database, and return it.
+    """Return the `Step` for a script's workflow command, after looking for it in the database.
 
     This generator yields while the query is pending, so that the worker can keep sending heartbeats.
     """

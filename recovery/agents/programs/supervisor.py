@@ -107,9 +107,9 @@ def copy_tail(stream: IO[bytes], file: Path) -> None:
 
 
 def wait_for_place(folder: Path, run: dict[str, Any]) -> str | None:
-    """Wait for the lock on the program's working folder, if the program needs one.
+    """Lock the program's working folder if required, waiting until the folder is free.
 
-    Return None on success. If the program must be stopped while it waits, return the reason.
+    Return None if the program may start, or else the reason for giving up.
     """
     if run.get("place") is None:
         return None
@@ -159,9 +159,9 @@ def reason_to_end(folder: Path, run: dict[str, Any]) -> str | None:
 
 
 def seconds_without_worker(folder: Path, run: dict[str, Any]) -> float:
-    """Return the number of seconds since the worker's last heartbeat, which is a touch of the `alive` file.
+    """Return the seconds since the worker last touched its heartbeat file, `alive`.
 
-    Time during which the computer or this process was suspended does not count.
+    Time does not count while the computer is asleep or this process is paused.
     """
     seen_at = (folder / "alive").stat().st_mtime_ns
     now = time.monotonic()
