@@ -97,7 +97,7 @@ class Route:
 
 @dataclass(eq=False)
 class FunctionRoutes:
-    """The task functions that are registered for one queue, by name and alias, and their shared options."""
+    """The task functions of one queue, and the options that they share."""
 
     queues: tuple[str, ...]
     slots: int | None = None
@@ -165,7 +165,7 @@ class TasksByName(Mapping[str, TaskFunction[..., ..., Any]]):
 
 
 def _with_defaults(choose: Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]) -> Callable[[F], F]:
-    """Return a decorator that fills in the omitted options of an App method from `App(defaults=...)`."""
+    """Return a decorator for App methods such as `task`. It takes any omitted options from `App(defaults=...)`."""
 
     def decorate(method: F) -> F:
         @wraps(method)
@@ -255,11 +255,10 @@ class App:
     def get_queue(self) -> Queue:
         """Return the App's `Queue`, for operations such as waiting for a task or cancelling it.
 
-        This is the queue that a task function's `send` would use at this moment: the worker's queue inside a handler,
-        and the test queue in a test. So call this method each time, instead of keeping its result. You do not need to
-        close the queue, because the App does that.
+        Call this each time you need the queue, because the result varies: a handler gets the worker's queue, and a test
+        gets the test queue. `my_task.send()` makes the same choice. The App closes the queue for you.
 
-        Inside a function with `session=True`, the queue's `send`, `send_all` and `emit` are part of that function's
+        In a task function with `session=True`, the queue's `send`, `send_all` and `emit` join the function's
         transaction.
         """
         return self.database.queue()
@@ -438,8 +437,8 @@ class App:
     ) -> None:
         """Set options for all task functions of one queue, as in `app.queue("mail", slots=4)`.
 
-        `App.handler` describes the options. An `approval` that is passed to `@app.task` overrides the queue's. If you
-        call this method again and omit `approval`, the queue keeps its existing approver.
+        See `App.handler` for the options. A function can name a different approver with `@app.task(approval=...)`.
+        Calling this method again without `approval` keeps the queue's current approver.
         """
         check_approval_options(approval, approval_valid_seconds)
         _check_queue_limits(slots, pause_after)
@@ -516,14 +515,17 @@ class App:
         return self.calls_failure_hooks and any([self.failure_hooks, *(task.failure_hooks for task in functions)])
 
     def failure_hooks_for(self, claim: Claim) -> list[Callable[..., Any]]:
-        """Return the `on_failure` hooks that the worker calls for a task: first its function's, then the App's."""
+        """Return the `on_failure` hooks for a claimed task. The task function's hooks come before the App's."""
         shared = self.routes.get(claim.queue)
         route = shared.routes.get(claim.function or "") if isinstance(shared, FunctionRoutes) else None
         own_hooks = route.function.failure_hooks if route and route.function else []
         return [*own_hooks, *self.failure_hooks]
 
     def report_to_sentry(self) -> None:
-        """Report each failed attempt to Sentry, in a scope of its own. You must call `sentry_sdk.init` yourself."""
+        """Report failed attempts to Sentry. You must call `sentry_sdk.init` yourself.
+
+        Each attempt gets its own Sentry scope, so its tags and breadcrumbs do not appear in other reports.
+        """
         try:
             from recovery.integrations import sentry
         except ImportError as error:
@@ -535,9 +537,9 @@ class App:
 
 
 def checked_session_factory(factory: object) -> SessionFactory:
-    """Validate and return a session factory, such as a `sessionmaker`.
+    """Return a session factory, such as a `sessionmaker`, after checking that it is callable.
 
-    Raises Misconfigured if it is not callable, or is a generator function, which would not return a session.
+    Raises Misconfigured otherwise. A generator function is also rejected, because calling it returns no session.
     """
     if not callable(factory) or inspect.isgeneratorfunction(factory) or inspect.isasyncgenfunction(factory):
         raise Misconfigured(

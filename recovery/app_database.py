@@ -64,10 +64,9 @@ def sending_to(queue: Queue) -> Iterator[None]:
 
 
 class AppDatabase:
-    """Provides the `Queue` object, and so the database, through which an App sends its messages. Thread-safe.
+    """Chooses the `Queue` that an App uses each time it sends a message. Thread-safe.
 
-    Inside a worker, this is normally the worker's `Queue`, and in a test it is the test queue. Otherwise the App opens
-    its own on first use. The choice is made again for each send.
+    In a worker or a test, the App normally uses the `Queue` that is already open there. Elsewhere, it opens its own.
     """
 
     _url_engine: sa.Engine | None = None
@@ -107,7 +106,7 @@ class AppDatabase:
         reset_after_fork(self)
 
     def reset(self) -> None:
-        """Create a new lock and thread pool, at startup and in a forked child process."""
+        """Create a new lock and thread pool. A forked process calls this because it cannot use its parent's."""
         self._opening = threading.Lock()
         self._threads = ThreadPoolExecutor(THREADS_MAX, "recovery")
 
@@ -119,25 +118,21 @@ class AppDatabase:
         return type(None), ()
 
     def queue(self) -> Queue:
-        """Return the queue for `App.get_queue`.
-
-        If a task function with `session=True` sends through this queue, the message is stored in the function's
-        transaction where possible.
-        """
+        """Return the `Queue` that `App.get_queue` gives to application code."""
         queue = self._current_queue()
         shared: Any = _copy_as(_shared_class(type(queue)), queue)
         shared.app_database = self
         return shared  # type: ignore[no-any-return]
 
     def carried_values(self) -> dict[str, str] | None:
-        """Return the current values of the App's `carry=` context variables as strings, or None if none is set."""
+        """Return the context variables to send with a message (`App(carry=...)`) as strings, or None if none is set."""
         return current_values(self.carry) if self.carry else None
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:
-        """Send a message and return its `Ack`. With an async session or connection, return a coroutine instead.
+        """Send a message and return its `Ack`, or a coroutine if `bind` is an async session or connection.
 
-        The message joins the transaction that the caller passes, or else that of the running task function. If there is
-        neither, or with `own_transaction=True`, it is committed in a new transaction.
+        The message is stored in the transaction of `bind`, if given. Otherwise it joins the running task function's
+        transaction where possible. Pass `own_transaction=True` instead of `bind` to commit it separately.
         """
         queue = self._sending_queue()
         if bind is not None:
@@ -204,11 +199,7 @@ class AppDatabase:
         return queue
 
     def _worker_queue(self) -> Queue | None:
-        """Return the queue of the worker that is running the current handler.
-
-        Return None outside a handler, or if this App uses a different database or different tables than the worker's
-        App.
-        """
+        """Return the worker's queue if a handler is running and this App uses the same tables, or else None."""
         queue, served = worker_queue.get() or (None, self)
         if served is self:
             return queue
@@ -220,10 +211,7 @@ class AppDatabase:
         return None if has_own_database or has_own_tables else queue
 
     def _session_to_join(self, queue: Queue) -> TaskSession | None:
-        """Return the running task function's SQLAlchemy session, so that a message can be sent in its transaction.
-
-        Return None if there is no such session, or if it cannot reach the tables of the given queue.
-        """
+        """Return the running task function's `TaskSession` if it can store messages for this queue, or else None."""
         if (session := task_session.get()) is not None:
             return session if self._can_join(queue, session) else None
         if open_sessions and handlers.current.get() is None and _may_be_in_pool():
@@ -233,7 +221,7 @@ class AppDatabase:
         return None
 
     def _can_join(self, queue: Queue, session: TaskSession) -> bool:
-        """Return whether a task function's session can reach the tables of the given queue."""
+        """Return whether messages for this queue can be stored in a task function's transaction."""
         if queue.runtime.is_service:
             return False
         transactions = database_runtime(queue).transactions
@@ -266,9 +254,9 @@ class AppDatabase:
         return self._open_once(self._by_engine, engine.dialect, engine.dialect, partial(url_of_engine, engine), engine)
 
     def _engine_matching(self, url: str | sa.URL) -> sa.Engine | None:
-        """Find an engine for the given URL among the App's session factories. Return None if there is none.
+        """Return the App's SQLAlchemy engine for a database URL, or None if it has none.
 
-        Raises Misconfigured if the URL lacks the TLS settings that an engine requires.
+        Raises Misconfigured if the URL has weaker TLS settings than one of the App's engines.
         """
         others = {}
         for factory in (self._session(), *self.function_factories):
@@ -305,10 +293,10 @@ class AppDatabase:
 
 
 class _SharedQueue:
-    """A mixin that makes the queue from `App.get_queue` send in the same way as a task function's `send` does.
+    """A mixin for the queue that `App.get_queue` returns. It makes `queue.send()` behave like `my_task.send()`.
 
-    Each send goes to the queue of the current worker or test, if there is one. Inside a function with `session=True`,
-    it uses that function's transaction.
+    In a worker or a test, messages go to the `Queue` that is already open there. In a task function with
+    `session=True`, they join the function's transaction.
     """
 
     app_database: AppDatabase
@@ -323,9 +311,9 @@ class _SharedQueue:
         return self.app_database.send_through(self._target(), lambda methods: getattr(methods, method)(*args, **kwargs))
 
     def _join_if_sent(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """Call `cancel`, `retry` or `answer`, in the running task function's transaction if that has sent a task.
+        """Call a queue method, such as `cancel`, so that it sees tasks that the running task function has just sent.
 
-        The call may refer to that task, which is not committed yet.
+        Those tasks are not committed yet, so the method has to run in the function's transaction.
         """
         session = task_session.get()
         # Another connection would not see the uncommitted task, and might block on the session's locks.
@@ -358,7 +346,7 @@ def _shared_class(base: type) -> type:
 
 
 def _plain_copy(queue: object) -> Queue:
-    """Return a shallow copy of a queue, without the `_SharedQueue` mixin."""
+    """Return a shallow copy of a queue, without the App-specific sending behavior that `_SharedQueue` adds."""
     # The queue of a worker or a test has the mixin if it came from `App.get_queue`.
     return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
 
@@ -401,9 +389,9 @@ def _may_be_in_pool() -> bool:
 
 
 def _needs_calling_thread(queue: Queue) -> bool:
-    """Return whether a test has redirected the queue to a synchronous connection.
+    """Return whether sending must stay in the current thread instead of using a thread pool.
 
-    Such a connection may reject other threads, so a send must then run in the calling thread, not in a thread pool.
+    This is the case when a test supplies its own synchronous connection, which may work in only one thread.
     """
     # Tests set `stand_in` through `redirect`.
     stand_in = None if queue.runtime.is_service else database_runtime(queue).transactions.stand_in

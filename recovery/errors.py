@@ -122,10 +122,10 @@ class WrongState(RecoveryError):
 
 
 class CallFailed(RecoveryError):
-    """A workflow waited for a child task, a question or an event, and got no result.
+    """Raised in a workflow when a child task, a question or a wait for an event ends without a result.
 
-    If the handler does not catch this error, its task fails without further attempts. `task_id`, `state` and `reason`
-    describe the awaited task, and `step` is the number of the step that waited.
+    If the workflow does not catch this error, it fails without further attempts. `task_id`, `state` and `reason`
+    describe the task that it waited for. `step` is the number of the workflow step.
     """
 
     default_text = "A call, a question or a wait for an event ended without a result."
@@ -235,19 +235,18 @@ class Overloaded(RecoveryError):
 
 
 def reveals_commit_outcome(error: RecoveryError) -> bool:
-    """Return whether an error from a repeated write can be reported to the caller instead of `CommitUnknown`.
+    """Return whether an error settles the outcome of a write that was repeated after a lost connection.
 
-    If the connection is lost during COMMIT, the write may or may not be stored, so it is tried again. `Fenced` and
-    `PayloadCollision` result from reading what is stored, so they are definite answers. After any other error, it
-    remains unknown whether the first COMMIT succeeded.
+    `Fenced` and `PayloadCollision` do, because they are based on what the database now contains. After any other error,
+    the first write may or may not have been committed.
     """
     return isinstance(error, Fenced | PayloadCollision)
 
 
 def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
-    """Return an exception and all the exceptions linked to it, in breadth-first order.
+    """List an exception and those reachable from it through the named attributes, such as `"__cause__"`.
 
-    This includes the members of exception groups. The caller names the attributes to follow, such as `"__cause__"`.
+    The search is breadth-first, and also looks inside exception groups.
     """
     errors = [] if error is None else [error]
     seen = set(map(id, errors))
@@ -261,5 +260,5 @@ def chain_of(error: BaseException | None, *links: str) -> list[BaseException]:
 
 
 def failed_steps(errors: list[BaseException]) -> list[int]:
-    """Return the numbers of the workflow steps that raised the `CallFailed` errors in a list of exceptions."""
+    """Return the workflow step number of each `CallFailed` in a list of exceptions."""
     return [error.step for error in errors if isinstance(error, CallFailed) and error.step is not None]

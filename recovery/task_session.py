@@ -77,32 +77,31 @@ HOLDS_LOCK: Final = (
 
 
 class AttemptSessions(Protocol):
-    """The interface that gives a `TaskSession` access to the SQLAlchemy sessions of the running attempt."""
+    """Gives access to the SQLAlchemy sessions that a running task function uses."""
 
     engine: Engine
 
     def session_for_send(self) -> Session:
-        """Return the session in which to store the messages that the task function sends. The worker commits it."""
+        """Return the SQLAlchemy session in which the task function's messages are stored. The worker commits it."""
 
     def sessions(self) -> list[Session]:
         """Return all sessions that the task function has used in this attempt."""
 
     def blocks_other_writers(self) -> bool:
-        """Return whether a commit on another connection would conflict with the task function's transaction.
+        """Return whether the task function's transaction prevents other connections from writing safely.
 
-        On SQLite, such a commit would either block until the function ends, or make the function fail.
+        SQLite allows one writer at a time, so a second writer would either hang or make the function fail.
         """
 
 
 class TaskSession:
-    """Lets a running task function send messages in the transaction of its own SQLAlchemy session.
+    """Stores the messages that a task function sends in the same transaction as its other writes.
 
-    Each attempt at a task gets a new `TaskSession`. The worker shares the SQLAlchemy session with any threads or
-    asyncio tasks that the function starts, so locks let only one of them use it at a time.
+    There is one instance per attempt. The function may send from several threads or asyncio tasks, so locks protect its
+    SQLAlchemy session.
     """
 
     def __init__(self, name: str | None, queue: Queue, guard: AttemptSessions, *, is_async: bool) -> None:
-        """Set up the locks and the initial state for one attempt of a task function."""
         self.name = name
         self.is_async = is_async
         self.tables = queue.settings.tables
@@ -121,10 +120,10 @@ class TaskSession:
 
     @contextmanager
     def joined_by_sends(self) -> Iterator[None]:
-        """Make messages that are sent inside the `with` block join this session's transaction.
+        """Store the messages sent during a `with` block in the task function's transaction.
 
-        Run the task function and call `commit` inside the block. If the block ends without that call, the attempt is
-        taken to have failed, and threads that the function left running can no longer send messages.
+        The block should run the task function and then call `commit`. Otherwise the attempt counts as failed, and any
+        threads that it left running can no longer send.
         """
         session_token = task_session.set(self)
         check_token = before_own_send.set(self._check_own_send)
@@ -176,9 +175,10 @@ class TaskSession:
         return not self._has_failed and (self._committing is None or self._committing.is_active)
 
     def send(self, queue: Queue, call: Callable[[Methods], R], *, must_join: bool) -> R:
-        """Send messages through a callback, in this session or, if it was already committed, in a new transaction.
+        """Run a callback that sends messages, inside the task function's transaction.
 
-        Raises Misconfigured if the session is unusable, for example after a rollback.
+        If that transaction has already committed, a new one is used. Raises Misconfigured if the session is unusable,
+        for example because the attempt has failed.
         """
         if _in_after_commit():
             return self._send_separately(queue, call)
@@ -196,7 +196,7 @@ class TaskSession:
         return self._send_separately(queue, call)
 
     def _send_separately(self, queue: Queue, call: Callable[[Methods], R]) -> R:
-        """Send messages through a callback in a new transaction, outside the task function's session."""
+        """Run a callback that sends messages, and commit them independently of the task function's transaction."""
         stand_in = self.transactions.stand_in
         # In an async session's event listener, send from a thread. Blocking the event loop could deadlock, because
         # another slot may need the loop to release SQLite's write lock.
@@ -214,9 +214,9 @@ class TaskSession:
         _committed.set((*_in_after_commit(), transaction))
 
     def notice_rollback(self, session: Session) -> None:
-        """Log a warning if the rollback of a task function's session discards its messages, but not all of its writes.
+        """Warn if a rollback undoes only part of a task function's work.
 
-        This happens if the function sent messages, and also committed a second SQLAlchemy session.
+        The messages that it sent are discarded, but rows that it committed in a second session remain.
         """
         if session in self._guard.sessions():
             self._warn_if_partly_committed()
@@ -226,10 +226,10 @@ class TaskSession:
             warn_once(PARTLY_COMMITTED.format(name=self.name))
 
     def on(self, queue: Queue, bind: Any) -> Any:
-        """Return the queue methods that run in the caller's session or connection, as `Queue.on` does.
+        """Return `queue.on(bind)`, which runs queue operations in a SQLAlchemy session or connection.
 
-        Raises Misconfigured if the caller passes the task function's own session when it can no longer be used, for
-        example in a forked process or after the attempt has failed.
+        If `bind` is the task function's own session, first check that it is still usable. For example, using it in a
+        forked process raises Misconfigured.
         """
         session = session_of(bind)
         if getattr(session, "sync_session", session) not in self._guard.sessions():
@@ -244,7 +244,10 @@ class TaskSession:
             yield
 
     def notice_savepoint(self, savepoint: SessionTransaction) -> None:
-        """Record that the current thread or asyncio task has opened a savepoint."""
+        """Record that the current thread or asyncio task has opened a savepoint.
+
+        Other threads and asyncio tasks must not send while it is open, because its rollback would undo their messages.
+        """
         self._savepoints.add(savepoint)
         _own_savepoints.set((*(outer for outer in _own_savepoints.get() if outer.is_active), savepoint))
 
@@ -261,10 +264,7 @@ class TaskSession:
             yield
 
     def _bind(self) -> Bind:
-        """Return the session, or its connection, in which to store a new message.
-
-        Raises Misconfigured if the session is rolling back.
-        """
+        """Return the session or connection to use for storing a message. Raises Misconfigured during a rollback."""
         session = self._guard.session_for_send()
         transaction = session.get_transaction()
         savepoint = session.get_nested_transaction()
@@ -299,7 +299,7 @@ class TaskSession:
 
 
 class _LockedAsyncMethods(AsyncMethods):
-    """A wrapper that runs queue methods one at a time on a task function's async session."""
+    """Queue methods that take a lock first, so that two asyncio tasks never use the same session at once."""
 
     def __init__(self, methods: Any, turn: Callable[[], AbstractAsyncContextManager[None]]) -> None:
         self._methods: AsyncMethods = methods
@@ -318,10 +318,7 @@ open_sessions: Final[set[TaskSession]] = set()
 
 
 def _in_after_commit() -> list[SessionTransaction]:
-    """Return the just-committed SQLAlchemy transactions whose `after_commit` listeners are still running.
-
-    The list is empty unless this is called from such a listener.
-    """
+    """Inside a SQLAlchemy `after_commit` listener, return the transactions just committed. Elsewhere, return `[]`."""
     # A session keeps its committed transaction until those listeners return.
     return [transaction for transaction in _committed.get() if transaction.session.get_transaction() is transaction]
 

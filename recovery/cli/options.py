@@ -46,7 +46,7 @@ FILE: Final = Path("recovery.db")
 def default_url_with_hint() -> str:
     """Return the database URL to use when --url is omitted.
 
-    Print a hint if the built-in default is used although the current folder has its own `recovery.db`.
+    If the user may have expected `./recovery.db` instead, print a hint.
     """
     url = url_or_default(None)
     if not url_in_environment():
@@ -57,16 +57,13 @@ def default_url_with_hint() -> str:
 def app_in_environment() -> str | None:
     """Return the value of RECOVERY_APP, or None if it is unset.
 
-    The variable is ignored in a program that a worker started, which must not find the worker's database this way.
+    Programs started by a worker always get None, so that they cannot use the App to reach the worker's database.
     """
     return None if HIDDEN in os.environ else os.environ.get(APP_VARIABLE, "").strip() or None
 
 
 def note_local_file() -> None:
-    """Print a note that `./recovery.db` exists but is not being used, in case the user expected it to be.
-
-    Without --url, commands use the database in the user's data folder.
-    """
+    """If `./recovery.db` exists, tell the user that the command uses the default database instead of that file."""
     if _has_local_database() and FILE.resolve() != Path(default_url().removeprefix("sqlite:///")).resolve():
         print(
             f"Note: this command uses the database in your data folder, not ./{FILE}.\n"
@@ -110,9 +107,10 @@ def database_only(url: str) -> str:
 
 @dataclass(frozen=True, repr=False)
 class Location:
-    """The database URL and table prefix that a command connects to.
+    """The database URL and table prefix that a command uses.
 
-    A command function receives one by declaring a `database` parameter, which adds --url and --table-prefix.
+    A command that declares a `database` parameter gets --url and --table-prefix, and receives their values as a
+    `Location`.
     """
 
     url: str
@@ -189,7 +187,7 @@ def in_schema(schema: str | None) -> AbstractContextManager[None]:
 
 
 def database_options(url: str | None, table_prefix: str | None) -> dict[str, str | None]:
-    """Return the options, such as --url, that select this database, for hints to the user. Passwords are omitted."""
+    """Return the options, such as --url, that a suggested command needs to reach this database. Omit passwords."""
     options = {"url": None, "table_prefix": table_prefix or None}
     if (schema := os.environ.get(SCHEMA_VARIABLE, "").strip()) and not is_service(url or ""):
         options["schema"] = schema
@@ -207,8 +205,7 @@ def database_options(url: str | None, table_prefix: str | None) -> dict[str, str
 def open_database(kind: type[Opened], url: str, table_prefix: str, **settings: Any) -> Opened:
     """Open a Queue or a Receiver.
 
-    If its tables are missing or outdated, the SchemaMismatch error includes the complete `recovery migrate` command to
-    run.
+    If the tables are missing or outdated, raise SchemaMismatch with the exact `recovery migrate` command to run.
     """
     try:
         return kind.open(url, table_prefix=table_prefix, **settings)
@@ -235,7 +232,7 @@ def open_with_retry(kind: type[Opened], url: str, table_prefix: str, **settings:
 def call_with_retry(call: Callable[[], R], until: float = float("inf")) -> R:
     """Call a function and return its result, retrying every second while the database is busy or unavailable.
 
-    After an optional deadline, given as a `time.monotonic()` value, the error is raised instead.
+    Once `time.monotonic()` passes `until`, give up and raise the last error.
     """
     has_warned = False
     while True:
@@ -281,10 +278,9 @@ def message_name(queue: Queue, task_id: str) -> str:
 
 
 def duration(low: float = 0.0, high: float = math.inf, *, unit: str = "seconds") -> Callable[[str], float]:
-    """Return a parser for an option whose value is a duration, such as `10m`.
+    """Return a parser that converts a duration option to a number, such as `10m` to 600 seconds.
 
-    The parser returns a number in `unit`: `10m` gives 600 with the default unit, seconds. A value without a suffix, and
-    the limits `low` and `high`, are in that unit too.
+    `unit` applies to the result, to the limits `low` and `high`, and to input without a suffix, such as `10`.
     """
 
     def parse(text: str) -> float:

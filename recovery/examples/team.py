@@ -48,7 +48,7 @@ def pretend(*stages: str) -> None:
 
 
 def say(sentence: str) -> str:
-    """Print a sentence with a prefix that marks it as scripted, and return the printed line."""
+    """Print and return a line of demo output, with a prefix that says no real agent wrote it."""
     line = f"{STAND_IN} {sentence}"
     print(line, flush=True)  # noqa: T201 - the demo shows this to the user
     return line

@@ -19,17 +19,14 @@ _RESERVED: Final = _USUAL_ATTRIBUTES | {*TASK_FIELDS, "time", "level", "logger",
 
 
 def task_fields(claim: Claim | None) -> dict[str, Any]:
-    """Return the log fields for a claimed task, including the context variables that were sent with its message.
-
-    Without a claim, the standard fields are all None.
-    """
+    """Return the log fields for a task: its id, queue and other details, plus any context variables sent with it."""
     return carried_fields(None if claim is None else claim.carried) | {
         name: getattr(claim, name, None) for name in TASK_FIELDS
     }
 
 
 def carried_fields(values: dict[str, str] | None) -> dict[str, Any]:
-    """Convert the context variables that were sent with a message to log record fields.
+    """Return log record fields for the context variables that a sender passed along with `App(carry=...)`.
 
     A name that clashes with a built-in field gets the prefix `carried_`.
     """
@@ -92,7 +89,7 @@ def is_logging_json() -> bool:
 
 @cache
 def keep_warnings_visible() -> None:
-    """Add a fallback log handler that prints the worker's warnings if no other handler would output them."""
+    """Print the worker's warnings to standard error if the application has not set up logging."""
     # Python has a similar fallback (`logging.lastResort`), but a NullHandler is enough to disable it.
     fallback = logging.StreamHandler()
     fallback.setLevel(logging.WARNING)

@@ -169,10 +169,12 @@ def replay(
     database: Database,
     as_json: AsJson = False,
 ) -> None:
-    """Try again to deliver task replies and question notifications whose delivery was abandoned (dead letters).
+    """Try again to deliver dead letters.
 
-    TASK is a task id, its first 8 or more characters, or a message id. To select dead letters in bulk instead, use
-    --all or --to. This includes the notifications of questions that are still open.
+    A dead letter is a task's reply, or a notification about a question, whose delivery was abandoned.
+
+    TASK is a task id, its first 8 or more characters, or a message id. To deliver many dead letters at once, use --all
+    or --to instead. These options select replies, and also notifications about questions that are still open.
     """
     if (task_id is None) == (not every and recipient is None):
         raise typer.BadParameter("Name one task, or select replies with --all or --to.")
@@ -214,9 +216,9 @@ def retryable(queue: Queue, wanted: TaskFilter) -> dict[str, str]:
 
 
 def warn_before_retry(queue: Queue, names: Mapping[str, str], *, from_start: bool) -> bool:
-    """Print warnings about the risks of retrying these tasks, and return whether there were any.
+    """Warn if retrying these tasks could repeat or skip work. Return whether any warning was printed.
 
-    A retry may repeat or skip work. For example, a task that was cancelled while it ran may repeat its side effects.
+    For example, a task that was cancelled while it ran may repeat its side effects.
     """
     task_ids = list(names)
     has_warned = False

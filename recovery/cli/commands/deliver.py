@@ -184,7 +184,7 @@ def _is_local(url: str) -> bool:
 
 
 def delivery_name(queue: Queue, delivery_id: str) -> str:
-    """Return a name for a reply or a question's notice, for log lines. It never includes the question's text."""
+    """Return a label that identifies a reply or a question notification in logs, without the question's text."""
     if not delivery_id.startswith(NOTICE_PREFIX):
         return message_name(queue, delivery_id.removeprefix(REPLY_PREFIX))
     task_id = delivery_id.removeprefix(NOTICE_PREFIX)
@@ -193,7 +193,7 @@ def delivery_name(queue: Queue, delivery_id: str) -> str:
 
 
 def delivery_text(queue: Queue, dispatched: Dispatched) -> str:
-    """Format the result of one delivery as text. If a reply was given up on, suggest a `recovery show` command."""
+    """Format the result of one delivery as text. If it has failed for good, suggest a `recovery show` command."""
     task_id = dispatched.reply_id.partition(":")[2]
     text = f"{dispatched.state:<7}  {delivery_name(queue, dispatched.reply_id)}"
     text += "  The receiver already had it." if dispatched.duplicate else ""

@@ -295,7 +295,7 @@ def warn_of_other_meaning(text: str) -> None:
 
 
 def warn(sentence: str) -> None:
-    """Print a warning."""
+    """Print a warning to standard error."""
     print(f"Warning: {sentence}", file=sys.stderr, flush=True)
 
 
@@ -362,10 +362,9 @@ class MessageSender:
             raise self._stopped(reader.line, reader.item, error) from error
 
     def _store(self, entries: Sequence[Entry]) -> None:
-        """Store messages in one transaction.
+        """Store a batch of messages in one transaction.
 
-        If the queue refuses one of them, store only the messages before it, and exit the command with an error. The
-        refused message is found by bisecting the batch.
+        If a message is refused, store the ones before it and exit with an error.
         """
         envelopes = [entry.envelope for entry in entries]
         auth = AuthContext(str(self.queue.settings.principal))
@@ -398,10 +397,7 @@ class MessageSender:
         )
 
     def _stopped(self, line: int, item: int, error: RecoveryError) -> typer.Exit:
-        """Print an error with the input line that failed, the reason, and how to resume.
-
-        Return the `typer.Exit` for the caller to raise.
-        """
+        """Print which input line failed, why, and how to resume. Return a `typer.Exit` for the caller to raise."""
         is_refused = isinstance(error, REFUSALS)
         place = f"Line {line}" + (f" (item {item} of the list)" if item else "")
         sentences = [f"{place} was {'refused' if is_refused else 'not confirmed'}.", str(error)]

@@ -39,9 +39,9 @@ class StartedCallWarnings:
             print(wrapped(line), file=sys.stderr)
 
     def track_candidates(self, tasks: Iterable[Task]) -> Iterator[Task]:
-        """Yield the tasks of a bulk cancellation unchanged, and remember which ones may need a warning.
+        """Yield the given tasks unchanged, noting which are suspended workflows or running child tasks.
 
-        Only suspended workflows and running child tasks can need one. Remembering them saves queries for the others.
+        A bulk cancellation checks only these for work that has already started, which saves queries.
         """
         for task in tasks:
             if task.state == SUSPENDED or (task.caller is not None and task.state == RUNNING):
@@ -50,7 +50,7 @@ class StartedCallWarnings:
 
     @contextmanager
     def around_cancel(self, task_id: str) -> Iterator[None]:
-        """Collect a warning for each child task that had already started when the `with` block cancelled `task_id`."""
+        """Wrap the code that cancels a task, and collect warnings about its child tasks that had already started."""
         calls = list(open_calls(self._queue, task_id)) if task_id in self._callers or not self._is_bulk else []
         yield
         if calls:
@@ -58,7 +58,7 @@ class StartedCallWarnings:
 
 
 def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
-    """Yield the open child tasks that a workflow is waiting for, at any depth."""
+    """Yield a workflow's unfinished child tasks, their unfinished children, and so on."""
     if (task := queue.task(task_id)) is None:
         return
     # If the task is itself a running child task, include it too.
@@ -72,7 +72,7 @@ def open_calls(queue: Queue, task_id: str) -> Iterator[StepStatus]:
 
 
 def started_call_warnings(queue: Queue, request: Task | None, calls: list[StepStatus]) -> Iterator[str]:
-    """Yield a warning for each child task that started before it was cancelled. Use this after the cancellation."""
+    """After a workflow is cancelled, yield a warning for each of its child tasks that had already started."""
     # Read the tasks again, to catch those that were claimed at the last moment.
     claimed = {task.task_id for task in whole_chain(queue, request) if task.attempts} if request else set()
     for call in calls:

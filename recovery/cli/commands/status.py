@@ -115,9 +115,9 @@ def overview(queue: Queue, *, totals: bool | None = None) -> list[str]:
 
 
 def concern_lines(concern: Concern) -> Iterator[str]:
-    """Yield the lines that describe one problem needing attention, ending with a suggested command.
+    """Yield one entry of the "Needs attention" list in `recovery status`: a problem and a command to deal with it.
 
-    For failures, also list the largest groups of similar errors, each with its own command.
+    An entry about failed tasks also lists the most common errors.
     """
     yield wrapped(f"  {one_line(concern.headline or concern.sentence)}")
     for group in concern.groups[:GROUPS_MAX]:
@@ -192,7 +192,7 @@ def worker_lines(queue: Queue, workers: Sequence[WorkerStatus], now: float) -> l
 
 
 def running_label(task: Task, now: float) -> str:
-    """Return a running task's display name, preceded by its run time so far in parentheses."""
+    """Return "(elapsed time) name" for a running task."""
     return f"({ago(now - (task.started_at or now))}) {listed_label(task, is_quoted=True)}"
 
 
@@ -208,8 +208,8 @@ def pause(*, name: QueueName, by: By = None, why: Why = None, database: Database
 def unpause(*, name: QueueName, by: By = None, database: Database) -> None:
     """Let workers claim tasks from QUEUE again.
 
-    Workers can also pause by themselves, for example after repeated failures. This command ends those pauses too, and
-    makes the tasks that they delayed claimable.
+    This also ends automatic pauses, such as after repeated failures. Tasks that were delayed by such a pause can be
+    claimed right away.
     """
     with database.open() as queue:
         was_paused = queue.unpause(name, by)

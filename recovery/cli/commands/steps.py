@@ -1,7 +1,6 @@
-"""The workflow step commands for scripts: `call`, `ask`, `wait-for`, `sleep` and `once`.
+"""The commands that let a shell script take workflow steps: `call`, `ask`, `wait-for`, `sleep` and `once`.
 
-Scripts normally reach these commands through a faster launcher that the worker puts on their PATH. This module is the
-fallback for scripts that bypass the launcher.
+This module is a fallback. The worker normally puts a faster version of these commands on the script's PATH.
 """
 
 from __future__ import annotations
@@ -14,6 +13,6 @@ from recovery.agents.programs import step_commands
 
 
 def step(context: typer.Context) -> None:
-    """Run a step command for a script, passing its arguments through unchanged, including any `--`."""
+    """Run a workflow command, such as `recovery call`, with its arguments exactly as typed, including any `--`."""
     verb = str(context.info_name)
     raise typer.Exit(step_commands.main(verb, sys.argv[sys.argv.index(verb, 1) + 1 :]))

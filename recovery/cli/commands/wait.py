@@ -74,7 +74,7 @@ def wait_and_print(queue: Queue, task_id: str, timeout: float, *, as_json: bool)
 
 
 def agent_remarks(task: Task) -> Iterator[str]:
-    """Yield the details to show with an agent's answer, such as its changed files, branch and denied tools."""
+    """Yield the lines that summarize a coding agent's work, such as its Git branch and the files that it changed."""
     result = task.result if isinstance(task.result, dict) else {}
     if isinstance(result.get("changes"), str) and "answer" in result:
         yield f"Changes: {one_line(result['changes'])}"

@@ -97,9 +97,9 @@ class ServedApp:
         self._until_exit = ExitStack()
 
     def load(self, is_first: bool = False) -> App:
-        """Import the App once per process, determine its database, and return the App. Raises Misconfigured.
+        """Import the App if necessary, choose the worker's database, and return the App. Raises Misconfigured.
 
-        The first worker process also shares the database's location with the other processes.
+        With `is_first`, also tell the other worker processes which database was chosen.
         """
         if self._app is not None:
             return self._app
@@ -136,7 +136,7 @@ class ServedApp:
         return self._wait_for_place().needs_app
 
     def _wait_for_place(self) -> Place:
-        """Return the database URL and settings, waiting if necessary until the first worker process has chosen them."""
+        """Wait until the first worker process has chosen the database, and return its URL and settings."""
         while self._place is None:
             if data := self._note.read():
                 place, variables = pickle.loads(data)
@@ -187,7 +187,7 @@ class ServedApp:
                 )
 
     def _url_of_senders(self, app: App) -> str | None:
-        """Return the URL that the App sends tasks to when it runs outside a worker, or None if it cannot send."""
+        """Return the URL that the App sends tasks to outside a worker, or None if it is unknown."""
         if app.database.url is not None:
             return _text(app.database.url)
         if not app.database.settings.get("principal"):
@@ -200,10 +200,10 @@ class ServedApp:
         return hidden_url or url_in_environment() or (f"sqlite:///{file}" if os.access(file, os.F_OK) else None)
 
     def _with_credentials(self, app: App, place: Place) -> Place:
-        """Return a database location that reuses the credentials and TLS settings of the App's SQLAlchemy engine.
+        """Let the worker connect with the same credentials and TLS settings as the App's SQLAlchemy engine.
 
-        If the App has no engine for that database, the location is unchanged. Raises Misconfigured if its URL has
-        weaker TLS settings than one of the App's engines.
+        Return the updated `Place`. Raises Misconfigured if the worker would connect with weaker TLS settings than the
+        App.
         """
         engines = self._engines(app) if read_url(place.url).get_backend_name() == "postgresql" else []
         for engine, context in engines:
@@ -219,11 +219,10 @@ class ServedApp:
         return place
 
     def _check_late_engines(self, app: App, url: str) -> None:
-        """Check whether the worker's connection lacks settings of a SQLAlchemy engine that was created in `on_start`.
+        """Check engines that the App set up in `on_start`, which is too late for the worker to copy their settings.
 
-        The worker normally copies the settings of the App's engines, but it connects before `on_start` runs. Raise an
-        error if such an engine has stricter TLS settings than the worker's URL. Warn if it gets its credentials from a
-        callback, because the worker does not call that callback.
+        Raise an error if an engine has stricter TLS settings than the worker. Warn if an engine gets its credentials
+        from a callback, which the worker will not call.
         """
         for factory in filter(None, [app.session, *self._factories(app)]):
             engine = None
@@ -265,7 +264,7 @@ class ServedApp:
         return Place(url, {"table_prefix": ""} | ({} if is_service(url) else settings) | flags)
 
     def _set_default_place(self, place: Place) -> None:
-        """Set this process's default database, both for `Queue.open()` and for the commands suggested in hints."""
+        """Make a database the default in this process, so that `Queue.open()` and suggested commands use it."""
         self._place = place
         if place.settings.get("schema"):
             os.environ[SCHEMA_VARIABLE] = place.settings["schema"]
@@ -293,10 +292,9 @@ def place_of_app(name: str, flags: Place, *, is_url_named: bool) -> Place:
 
 
 def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -> Place:
-    """Import an App in a subprocess, and return the database that `recovery work` would use for it.
+    """Return the database that `recovery work` would use for an App. Raises Misconfigured.
 
-    This keeps the App out of the current process, so that workers forked later can import its latest code. Raises
-    Misconfigured.
+    The App is imported in a subprocess, so that workers forked later do not inherit an outdated copy of its code.
     """
     answer = Note(PLACE_BYTES)
 
@@ -319,7 +317,7 @@ def place_of_app_in_subprocess(name: str, flags: Place, *, is_url_named: bool) -
 
 
 def settings_for_options(place: Place) -> dict[str, Any]:
-    """Return the App's limits and retention settings as values for the matching command-line options."""
+    """Convert an App's limits, such as its retention period, to values for the matching command-line options."""
     limits = {name: value for name, value in place.settings.items() if name in LIMIT_SETTINGS}
     settings = Settings(**limits)
     options = {name: getattr(settings, name) for name in limits}
@@ -351,10 +349,10 @@ def _url_of_sessions(app: App, factory: SessionFactory) -> str | None:
 
 
 def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, Context]:
-    """Return a session factory's SQLAlchemy engine, entering the App's `around` context managers if necessary.
+    """Return a session factory's engine, and a snapshot of the context variables needed to use it.
 
-    Flask-SQLAlchemy, for example, has an engine only inside an application context. Also return a copy of the context
-    variables that were set when the engine was found. Raises Misconfigured if the factory has no engine.
+    Some factories, such as Flask-SQLAlchemy's, work only inside a context manager, so this also tries those registered
+    with `App.around`. Raises Misconfigured if no engine is found.
     """
     with ExitStack() as stack:
         # A factory may have an engine only inside the App's `around` context managers, so enter them one at a time.
@@ -368,7 +366,7 @@ def _engine_in_contexts(app: App, factory: SessionFactory) -> tuple[sa.Engine, C
 
 
 def _is_different_database(url: str, queue: Queue, *, if_unknown: bool) -> bool:
-    """Connect to a URL, and return whether it points to a different database than the queue uses."""
+    """Return whether `url` and `queue` refer to different databases. This opens a connection to find out."""
     # Comparing the URLs is not enough, because two different URLs can point to the same database.
     try:
         with Queue.open(url, lazy=True) as other, other.engine.begin() as connection:

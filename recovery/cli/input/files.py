@@ -111,8 +111,7 @@ def read_text(name: str, bytes_max: int) -> str:
 def read_secret(name: str) -> str:
     """Read the secret from the file given with --secret-file.
 
-    An error message includes the file name only if it clearly looks like a path, because the user may have passed the
-    secret itself by mistake.
+    A user might pass the secret itself by mistake, so errors show the argument only if it looks like a path.
     """
     try:
         return read_text(name, SECRET_BYTES_MAX).strip()

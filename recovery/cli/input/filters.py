@@ -36,10 +36,9 @@ def filter_from_options(context: Any, texts: Mapping[str, str | None]) -> TaskFi
 
 
 def _filter_failures_by_end_time(wanted: TaskFilter) -> TaskFilter:
-    """Make --since and --until refer to when tasks ended, if the filter selects a failure state.
+    """When selecting unsuccessful tasks, apply --since and --until to their end time instead of their arrival time.
 
-    For example, `--state failed --since 1h` selects tasks that failed in the last hour, regardless of when they were
-    received.
+    For example, `--state failed --since 1h` then means "failed in the last hour".
     """
     if wanted.state not in TASK_BAD_ENDS or (wanted.ended_since, wanted.ended_until) != (None, None):
         return wanted

@@ -45,10 +45,7 @@ class Mistakes(list[OptionError]):
 
     @contextmanager
     def about(self, field: str, by_argument: Mapping[str, str] | None = None) -> Iterator[None]:
-        """Catch an error in the `with` block, and add it to this list as an error in the option named `field`.
-
-        An error is skipped if the list already has one with the same message.
-        """
+        """Catch a validation error in the `with` block, and record it for the option `field`. Skip duplicates."""
         try:
             with as_option_error(field, by_argument):
                 yield

@@ -29,7 +29,7 @@ class Target:
     webhook: WebhookReceiver | None = None
 
     def open_receiver(self, table_prefix: str, schema: str | None, apply: Any) -> AbstractContextManager[Any]:
-        """Return a context manager for this target's receiver. For a database, retry until it is reachable."""
+        """Open the database or webhook for use in a `with` block. If the database is unreachable, keep trying."""
         if self.webhook is not None:
             return nullcontext(self.webhook)
         return open_with_retry(Receiver, self.url, table_prefix, schema=schema, apply=apply)
@@ -73,9 +73,9 @@ def _target(text: str, recipient: str | None) -> Target:
 
 
 def _secrets(files: Sequence[str], names: Sequence[str]) -> dict[str, str]:
-    """Read the webhook signing secrets from the `--secret-file [NAME=]FILE` options, and return them by NAME.
+    """Read the webhook signing secrets given as `--secret-file [NAME=]FILE`, and return `{NAME: secret}`.
 
-    A secret without a NAME is the default, and has the key "".
+    The default secret has no NAME, and is stored under the empty string.
     """
     secrets = {}
     for text in files:

@@ -69,9 +69,9 @@ def print_notice(sentence: str) -> None:
 
 
 def warn_of_unknown_queues(queue: Queue, names: Sequence[str]) -> None:
-    """Warn about each of the named queues that has no tasks at all.
+    """Warn about queues that have no tasks at all, because their names may be misspelled.
 
-    The name may be misspelled, and --drain would then exit as if the queue had been processed.
+    Without a warning, `recovery work --drain` would exit at once and appear to have succeeded.
     """
     with suppress(RecoveryError):
         for name in names:

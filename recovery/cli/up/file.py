@@ -82,7 +82,7 @@ class TeamFile:
 
 @dataclass(frozen=True)
 class Table:
-    """One unvalidated table of a `recovery up` TOML file, with the file name and heading for error messages."""
+    """One table of a `recovery up` TOML file, such as `[schedule.nightly]`, before it is validated."""
 
     kind: type[Options]
     name: str
@@ -122,10 +122,9 @@ def _paste_hint(text: str, error: tomllib.TOMLDecodeError) -> str:
 
 
 def load_team_and_chdir(name: str, flags: dict[str, Any]) -> TeamFile:
-    """Parse the TOML file that tells `recovery up` what to run, and change the working directory to its folder.
+    """Parse a `recovery up` TOML file, and change to the folder that contains it.
 
-    This raises an error only if the file cannot be read as TOML. All other errors are listed in the returned
-    `TeamFile`.
+    An unreadable file or invalid TOML syntax raises an error. Invalid settings are listed in the result's `mistakes`.
     """
     document = _read_toml(name)
     folder = Path(name).absolute().parent
@@ -158,9 +157,9 @@ def format_errors(place: str, kind: type[Options], errors: Iterable[OptionError]
 
 
 def _shorter_retentions(members: list[Member[Options]]) -> Iterator[str]:
-    """Yield an error for each worker or service that would delete old tasks that another one is configured to keep.
+    """Yield errors if workers or services share a database but have different `retention` settings.
 
-    This happens if both use the same database, but have different `retention` settings.
+    The one with the shortest retention would delete tasks that the others are meant to keep.
     """
     by_database: dict[object, dict[str, float]] = {}
     for member in members:
@@ -229,9 +228,9 @@ def _tables(file: str, document: dict[str, Any], mistakes: list[str]) -> Iterato
 
 
 def _is_former_worker(heading: str, values: dict[str, Any]) -> bool:
-    """Return whether a `[limit]` TOML table defines a worker named "limit", as earlier releases allowed.
+    """Return whether a `[limit]` TOML table defines a worker instead of queue limits.
 
-    Today that heading is for queue limits, which are written as `[limit.QUEUE]`.
+    Earlier releases allowed a worker to be named "limit".
     """
     return heading == "limit" and any(key in values for key in ("handler", "app", "agent", "program"))
 
@@ -278,10 +277,7 @@ def _absolute(url: str, folder: Path) -> str:
 
 
 def missing_dependency_warnings(team: TeamFile) -> Iterator[str]:
-    """Yield a warning for each table in a `recovery up` TOML file that needs something the file does not define.
-
-    An example is a schedule that sends to a queue for which the file has no worker.
-    """
+    """Yield warnings about omissions in a `recovery up` TOML file, such as a schedule whose queue has no worker."""
     workers = [member.options for member in team.of(WorkOptions)]
     queues = {name for worker in workers for name in worker.queues or DEFAULT_QUEUES}
     knows_queues = all(worker.queues or not worker.app for worker in workers)  # An App defines its own queues.

@@ -26,7 +26,7 @@ Kind_co = TypeVar("Kind_co", bound=Options, covariant=True)
 class Member(Generic[Kind_co]):
     """One command that `recovery up` runs, such as a worker or the HTTP service.
 
-    The `place` attribute holds the TOML file name and heading that define the command, for error messages.
+    `place` says where it is defined in the TOML file, for error messages.
     """
 
     name: str
@@ -40,7 +40,7 @@ class Member(Generic[Kind_co]):
 
     @contextmanager
     def applied(self) -> Iterator[Kind_co]:
-        """Use this command's environment variables and database schema in a `with` block, and yield its options."""
+        """Set this command's environment variables and database schema during a `with` block. Yield its options."""
         with with_variables(self.environment), self.options.applied():
             yield self.options
 
@@ -105,4 +105,4 @@ class NamedMembers(Members):
             self._output.print_line(self._names[job], f"Exited with {cause}. Restarting.")
 
     def _report_kill(self, number: int) -> None:
-        """Suppress the base class's warning about a killed process. `_after` prints one that includes its name."""
+        """Do nothing, because `_after` already reports a killed process by name."""

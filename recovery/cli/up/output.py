@@ -53,7 +53,7 @@ class _Stream:
 
 
 class Output:
-    """Owns the pipes through which `recovery up` reads its child processes' output. The pipes outlive a restart."""
+    """Collects the output of the `recovery up` child processes through pipes. A restarted child reuses its pipes."""
 
     def __init__(self, names: Sequence[str]) -> None:
         cells = max(map(cell_len, names))
@@ -67,10 +67,7 @@ class Output:
             self._poll.register(stream.read_end, select.POLLIN)
 
     def redirect_output(self, name: str) -> None:
-        """Redirect this process's standard output and standard error to the pipes that `recovery up` reads for `name`.
-
-        Call this in the child process.
-        """
+        """In a child process, redirect standard output and standard error to the parent, `recovery up`."""
         for (owner, target), stream in self._streams.items():
             if owner == name:
                 os.dup2(stream.write_end, target)

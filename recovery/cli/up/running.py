@@ -1,6 +1,6 @@
-"""Carries out the TOML file of `recovery up`.
+"""Runs `recovery up team.toml`.
 
-It validates the file, stores its schedules, webhooks and limits, and starts its workers and other processes.
+It validates the file, stores the schedules, webhooks and limits, and starts the workers and other processes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ MISTAKE_CHARACTERS_MAX: Final = 1_000
 
 
 def run_team(team: TeamFile, link_for: str) -> int:
-    """Run the processes that a `recovery up` TOML file defines until a signal stops them. Return the exit code.
+    """Start the processes listed in a `recovery up` TOML file, wait until they stop, and return the exit code.
 
     If the file has errors, print them all and start nothing.
     """
@@ -56,10 +56,9 @@ def run_team(team: TeamFile, link_for: str) -> int:
 
 
 def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
-    """Return a command's options, with the settings added that it needs to link to the web interface.
+    """Fill in the options that a command needs to create links to the web page.
 
-    The HTTP service gets the user for whom it prints a sign-in link. A dispatcher that notifies people of questions
-    gets that service's URL, unless it already has a `page_url`.
+    `serve` needs a user name for its sign-in link. `deliver --questions` needs the page's URL for its notifications.
     """
     # The service prints a sign-in link for the user `link_for`.
     if isinstance(options, ServeOptions):
@@ -72,9 +71,10 @@ def _with_page(options: Options, team: TeamFile, link_for: str) -> Options:
 
 
 def _prepare(team: TeamFile) -> list[str]:
-    """Validate a `recovery up` TOML file, migrate the database, and store the file's webhooks, limits and schedules.
+    """Get the database ready for `recovery up`, and return any error messages.
 
-    Return the error messages. Once an error is found, the remaining stages do not change the database.
+    This validates the TOML file, runs the migrations, and stores the file's webhooks, limits and schedules. After a
+    stage fails, later stages write nothing.
     """
     others = team.of(ServeOptions, DeliverOptions, *STORED)
     mistakes = team.mistakes + _check(others, lambda options: options.mistakes())
@@ -117,9 +117,9 @@ def _write(report: Note, mistakes: list[str]) -> None:
 
 
 def _store(team: TeamFile) -> list[str]:
-    """Store the webhooks, limits and schedules of a `recovery up` TOML file, replacing any with the same name.
+    """Save the webhooks, limits and schedules from a `recovery up` TOML file, and return any error messages.
 
-    Return an error message for each one that is refused, such as a webhook whose name is already used by a token.
+    An existing entry with the same name is replaced.
     """
     mistakes = []
     for member in team.of(WebhookOptions):

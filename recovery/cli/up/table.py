@@ -1,6 +1,6 @@
 """Parses one table of a `recovery up` TOML file as the options of a command, such as `recovery work`.
 
-The keys, types and limits are taken from the command's own option definitions, so they are not repeated here.
+Values are validated by the same option definitions as on the command line.
 """
 
 from __future__ import annotations
@@ -71,9 +71,9 @@ def read_environment(value: object, mistakes: Mistakes) -> dict[str, str]:
 
 
 def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes) -> Kind | None:
-    """Build a command's `Options` object from the values of a TOML table. Unknown keys are ignored.
+    """Build a command's `Options` from a TOML table, ignoring unknown keys.
 
-    Invalid values are added to the given error list. If that list is not empty, return None.
+    Validation errors are appended to `mistakes`. Return None if `mistakes` contains any errors, old or new.
     """
     command = command_of(kind)
     context = command.context_class(command)
@@ -96,7 +96,10 @@ def read_options(kind: type[Kind], values: Mapping[str, Any], mistakes: Mistakes
 
 
 def key_of(kind: type[Options], field: str) -> str:
-    """Return the TOML key for an option's Python name. An unknown name is returned unchanged."""
+    """Convert an option's Python name to its TOML key, such as `pause_after` to `pause-after`.
+
+    An unknown name is returned unchanged.
+    """
     return next((key for key, parameter in parameters_of(kind).items() if parameter.name == field), field)
 
 

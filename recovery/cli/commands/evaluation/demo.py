@@ -176,7 +176,7 @@ class LosesAnswers:
         self._receiver = receiver
 
     def accept(self, reply_id: str, payload: str) -> Receipt:
-        """Store the reply, then fail."""
+        """Store the reply, then raise ConnectionError as if the acknowledgement had been lost."""
         self._receiver.accept(reply_id, payload)
         raise ConnectionError("The answer was lost.")
 

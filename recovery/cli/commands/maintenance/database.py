@@ -66,9 +66,10 @@ def purge(
 ) -> None:
     """Delete old tasks, with their messages and replies.
 
-    `recovery work` does this every minute, according to its --retention. Purging sleeps between batches, so that others
-    can use the database. It normally sleeps most of the time, but only half of the time while it is more than two
-    minutes behind.
+    `recovery work` does this every minute, according to its --retention.
+
+    A purge spends most of its time sleeping between batches, so that others can use the database. If tasks are more
+    than two minutes overdue for deletion, it speeds up and sleeps only half of the time.
     """
     with database.open(retention_seconds=days * DAY_SECONDS) as queue, ProgressBar() as bar:
         deleted = queue.purge(lambda count: bar.update(f"{count:,} tasks deleted"))
@@ -106,10 +107,7 @@ def restored(*, database: Database) -> None:
 
 
 def _warn_of_restored_data(queue: Queue) -> None:
-    """Warn about the open tasks and valid tokens in a restored database.
-
-    The tasks may have run, and the tokens may have been revoked, after the backup was made.
-    """
+    """Warn that restoring a backup can make tasks run again, and can make revoked access tokens valid again."""
     if count := sum(queue.counts().open.values()):
         again = "Any work they did after the backup will be repeated, even with max_attempts=1."
         print(wrapped(f"Warning: Open tasks: {count}. {again}"), file=sys.stderr)

@@ -73,10 +73,9 @@ def doctor(
 def _rehearsal_findings(
     queue: Queue, app: str | None, handler: str | None, queues: Sequence[str] | None
 ) -> Iterator[Finding]:
-    """Dry-run the open workflows against new code, and yield a finding for each one that may have a problem.
+    """Dry-run the unfinished workflows with new code, and print a summary.
 
-    A workflow has a problem if it would fail, would behave differently, or could not be checked. The totals are printed
-    at the end.
+    Yield a finding for each workflow that would fail, would behave differently, or could not be checked.
     """
     from recovery.cli.input.apps import load_app  # These are slow to import.
     from recovery.worker.rehearsal import CANNOT_TELL, DIFFERS, FAILS, GOES_ON, rehearse

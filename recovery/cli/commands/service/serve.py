@@ -81,7 +81,7 @@ class ServeOptions(Options):
         return mistakes
 
     def suggested_options(self) -> dict[str, str | None]:
-        """Return no options to add to suggested commands, so that HTTP clients never see the database's URL."""
+        """Keep --url and the other database options out of suggested commands, which HTTP clients can see."""
         return {}
 
     def page_url(self) -> str:
@@ -106,7 +106,7 @@ class ServeOptions(Options):
         )
 
     def _listen(self) -> socket.socket:
-        """Create the listening socket. It stays open while the service restarts, so new connections wait."""
+        """Create the listening socket. It stays open during a restart, so clients wait instead of being refused."""
         family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
         try:
             listener = socket.create_server((self.host, self.port), family=family)

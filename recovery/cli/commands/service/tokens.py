@@ -69,7 +69,10 @@ def list_tokens(*, database: Database, as_json: AsJson = False) -> None:
 
 @tokens.command(cls=SchemaCommand)
 def revoke(*, name: Annotated[str, typer.Argument(metavar="NAME", hidden=True)], database: Database) -> None:
-    """Revoke all tokens of NAME within a second. To revoke just one, give its TOKEN from `recovery token list`."""
+    """Revoke all tokens of NAME. They stop working within a second.
+
+    To revoke just one, replace NAME with a value from the TOKEN column of `recovery token list`.
+    """
     with database.open() as queue:
         count = queue.revoke_tokens(name)
     print(f"{count} {'token' if count == 1 else 'tokens'} revoked.")

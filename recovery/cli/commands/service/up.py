@@ -82,7 +82,7 @@ def _run_file(context: Any, file: str, *others: str) -> int:
 
 
 def _on_database_of_app(context: Any, service: ServeOptions) -> ServeOptions:
-    """Return the HTTP service's options, changed to use the same database and settings as the user's App, if any."""
+    """Return options that make the HTTP service use the database and settings of the App, if the user named one."""
     names = _work_options(context, service).app if context.args else None
     place = Place(service.url, {"table_prefix": service.table_prefix})
     is_url_named = context.params["url"] is not None or bool(url_in_environment())
