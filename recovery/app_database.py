@@ -346,7 +346,7 @@ def _shared_class(base: type) -> type:
 
 
 def _plain_copy(queue: object) -> Queue:
-    """Return a shallow copy of a queue, without the App-specific sending behavior that `_SharedQueue` adds."""
+    """Return a shallow copy of a `Queue` object, without the `_SharedQueue` mixin."""
     # The queue of a worker or a test has the mixin if it came from `App.get_queue`.
     return _copy_as(type(queue).__bases__[1] if isinstance(queue, _SharedQueue) else type(queue), queue)
 

@@ -149,7 +149,7 @@ class DeclarationRepository(Repository):
         return row
 
     def retire_unless_live(self, name: str) -> None:
-        """Delete a schedule if no worker has declared it recently. Its state is saved in case it is declared again."""
+        """Delete a task function's schedule, unless a recently active worker still has it in its code."""
         if not is_live(self._schedules.lock(name), self._schedules.now()):
             self.retire(name)
 

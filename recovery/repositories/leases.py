@@ -123,9 +123,9 @@ class Leases(Repository, ABC, Generic[_State, _Named]):
         parameter_sets: Sequence[Mapping[str, Any]],
         update_overdue: Callable[[Sequence[_State]], None],
     ) -> list[_Claimable]:
-        """Lock and return the next replies or notifications to deliver.
+        """Lock and return the next items for a dispatcher to deliver, such as replies.
 
-        Deliveries with an expired lease are cleaned up first, by the callback `update_overdue`.
+        Items whose lease has expired are first passed to `update_overdue`, so that they can be delivered again.
         """
 
         # `claimable` comes from `claimable_rows`. It is run once for each item of `parameter_sets`.

@@ -146,7 +146,7 @@ class DeliveryRepository(Repository):
         return self._end_attempt(row, max(after_backoff, row.now + delay), text)
 
     def update_overdue(self, rows: Sequence[ReplyRow]) -> None:
-        """Treat locked deliveries whose lease has expired as failed attempts."""
+        """Record a failed delivery attempt for replies whose lease has expired. The caller must have locked them."""
         for row in rows:
             self._end_attempt(row, row.now, states.DELIVERY_LEASE_EXPIRED, Kind.LEASE_EXPIRED)
 

@@ -98,7 +98,7 @@ class TaskRow(LeaseRow):
     key: str | None
 
     def ends_if_overdue(self) -> bool:
-        """Return whether an overdue task must end, because its deadline has passed or it has no attempts left."""
+        """Return whether the task can get no further attempt, because it has none left or its deadline has passed."""
         return self.is_late() or self.attempts >= self.max_attempts
 
     def is_late(self) -> bool:

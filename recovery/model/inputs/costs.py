@@ -68,7 +68,7 @@ class RequestCost:
 
 
 def checked_usd(value: object, name: str, low: float = 0) -> float:
-    """Validate a dollar amount from `low` to one billion, and return it as a float. Raises InvalidEnvelope."""
+    """Return a dollar amount as a float. Raises InvalidEnvelope unless it is between `low` and one billion."""
     if isinstance(value, int | float | Decimal) and not isinstance(value, bool):
         with suppress(OverflowError, ValueError):
             if low <= (usd := float(value)) <= USD_MAX:  # False for NaN, too.

@@ -224,7 +224,7 @@ def has_many_in_time(tables: Tables) -> sa.Executable:
 
 @cache
 def tasks_in_time(tables: Tables, dialect: str) -> sa.Executable:
-    """Build a claim query that stays fast when many tasks have expired, because it never reads them."""
+    """Build a query that locks claimable tasks without having to read past a large backlog of expired ones."""
     tasks = tables.tasks
     wanted = (_is_in_time(tasks), is_of_unpaused_queues(tables), *_is_still_claimable(tasks))
     rows = sa.select(*_columns(tasks, dialect)).where(*wanted)

@@ -33,7 +33,8 @@ WARNINGS: Final = (*DIFFERENCES, Note.LATE, Note.SAME_EVENT)
 class StepRepository(Repository):
     """Reads and stores workflow steps.
 
-    An expired lease alone does not stop a worker from storing a step, so an outage loses no steps (clause 4.4).
+    A worker can store a step even after its lease has expired, as long as it has not lost the task. So a step that
+    finishes during a database outage is not lost (clause 4.4).
     """
 
     def of_claim(self, claim: Claim, step: int | None = None) -> list[StepItem]:

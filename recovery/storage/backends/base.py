@@ -164,7 +164,7 @@ class Backend(Protocol):
         ...
 
     def check_own_engine(self, engine: sa.Engine) -> None:
-        """Raise Misconfigured if the queue cannot use this engine for its own transactions."""
+        """Raise Misconfigured if the queue cannot begin and commit transactions on this engine."""
         ...
 
     def prepare_for_queue(self, engine: sa.Engine) -> None:
