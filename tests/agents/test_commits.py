@@ -405,6 +405,36 @@ def test_15_16_a_new_session_is_told_that_the_task_was_begun(shop):
     assert "You have begun with this task before" in shop.read("prompt")
 
 
+@pytest.mark.slow
+def test_15_16_follow_ups_of_one_task_share_the_new_session(shop):
+    task_id = shop.task("", arguments=["--model", "large"]).task_id
+    for text in ("Leave the prices alone.", "Propose two designs.", "Build the second."):
+        shop.queue.continue_task(task_id, {"prompt": text})
+    shop.work(arguments=["--model", "large"])
+    shop.work()
+    assert "Leave the prices alone." in shop.read("prompt")
+    shop.work()
+    assert shop.read("flags").split() == ["--session-id", "--resume", "--session-id", "--resume"]
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_24_tasks_in_a_folder_use_no_attempts_while_the_check_is_missing(shop):
+    options = {"folder": str(shop.folder), "check": "./missing"}
+    first = shop.task("", **options)
+    shop.send(priority=1)
+    shop.work(folder=str(shop.folder))
+    shop.work(**options)
+    assert shop.queue.task(first.task_id).attempts == 0
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_23_a_task_keeps_its_branch_if_a_reviewer_has_the_same_commit(shop):
+    task = shop.task("touch cart; git add cart; git commit -qm Cart; git branch review")
+    assert git(shop.folder, "rev-parse", task.result["branch"]).strip() == task.result["commit"]
+
+
 def random_turn(rng, names):
     """Return a script that writes each name into a file of that name. The check needs some of these files."""
     lines = []

@@ -152,7 +152,7 @@ class AgentHandler:
         try:
             result = self._result_in_worktree(payload, claim, worktree)
             with locked(self._repository):
-                return result | worktree.close(keeps_branch=keeps_branch)
+                return result | worktree.close(keeps_branch=keeps_branch or bool(result["changed_files"]))
         except Failed as error:
             place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
             error.args = (error.summary + place + str(error).removeprefix(error.summary),)
@@ -300,6 +300,7 @@ class AgentHandler:
         steps = AgentSteps(run, self._sends_to, self._asks)
         if (session := _session_of(report, run)) is not None:
             conversation.record(session)
+            conversation.record_follow_up(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
         if self._has_tools and self._profile.setup and report.answer is not None and not (run / TOOLS_LISTED).exists():
             # Grok 1.0 waits only two seconds for the tools. The answer may still be valid, so only warn.

@@ -120,7 +120,7 @@ class Worktree:
             git(self.folder, "checkout", "--quiet", "--no-overwrite-ignore", "--no-recurse-submodules", self.branch)
             self._update_stale_submodules(read_stream(self._kept))
         except Failed as error:
-            remedy = f"The kept worktree {self.folder} cannot follow the branch {self.branch}. Update it by hand."
+            remedy = f"Fix this, then retry: the kept worktree {self.folder} cannot follow the branch {self.branch}"
             raise Failed(remedy, str(error), retryable=False) from error
 
     def _remove_files_added_on_branch(self) -> None:
