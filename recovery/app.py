@@ -358,7 +358,7 @@ class App:
         - `aliases`: former names, so that tasks sent before a rename still run.
         - `max_attempts`, `priority`, `expires_in`, `reply_to`, `keep`: the defaults for its messages.
         - `check_arguments`: what to do with an argument that does not match its type annotation. The default, "raise",
-          rejects it. "warn" gives a warning, and passes the JSON value to the function unchanged.
+          rejects it. "warn" gives a warning, and passes on a JSON value that cannot be converted as it is.
         - `permanent`: exception classes that fail the task without further attempts.
         - `cron`, `zone`: workers call the function without arguments on this schedule, in this time zone.
         - `every`: instead of `cron`, an interval of at least five seconds, such as `"90s"`.

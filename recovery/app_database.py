@@ -125,7 +125,7 @@ class AppDatabase:
         return shared  # type: ignore[no-any-return]
 
     def carried_values(self) -> dict[str, str] | None:
-        """Return the context variables to send with a message (`App(carry=...)`) as strings, or None if none is set."""
+        """Return the current values of the context variables in `App(carry=...)`, or None if the App has no `carry`."""
         return current_values(self.carry) if self.carry else None
 
     def send(self, message: Message, bind: Any = None, *, own_transaction: bool = False) -> Any:

@@ -29,13 +29,10 @@ def checked_variables(variables: Iterable[ContextVar[Any]]) -> Variables:
     return listed
 
 
-def current_values(variables: Variables) -> dict[str, str] | None:
-    """Return the current values of context variables as strings, by name.
-
-    Variables that are unset or None are omitted. If that leaves no values, return None.
-    """
+def current_values(variables: Variables) -> dict[str, str]:
+    """Return the current values of context variables as strings, by name. Omit those that are unset or None."""
     values = {variable.name: variable.get(None) for variable in variables}
-    return {name: str(value) for name, value in values.items() if value is not None} or None
+    return {name: str(value) for name, value in values.items() if value is not None}
 
 
 def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:

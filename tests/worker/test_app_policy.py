@@ -2,8 +2,10 @@
 
 import json
 import logging
+from collections.abc import Iterable
 from contextvars import ContextVar
 from decimal import Decimal
+from enum import Enum
 
 import pytest
 from typer.testing import CliRunner
@@ -18,6 +20,7 @@ from tests.plugins.commands import on_sqlite
 from tests.plugins.service import ApiInThread
 
 request_id = ContextVar("request_id")
+Plan = Enum("Plan", "free paid")
 MIDNIGHT = 1_800_057_600
 
 
@@ -248,6 +251,51 @@ def test_4_36_with_warn_an_unknown_type_counts_as_no_annotation(queue):
     task_id = queue.send(greet.message("ann")).task_id
     run_claimable(queue, app)
     assert queue.task(task_id).result == "ann"
+
+
+@pytest.mark.parametrize("mode", ["raise", "warn"])
+def test_4_36_an_iterable_can_be_read_twice(queue, mode):
+    app = App(check_arguments=mode)
+
+    @app.task
+    def notify(addresses: Iterable[str] | None):
+        return [*addresses, *addresses]
+
+    task_id = queue.send(notify.message(["ann"])).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == ["ann", "ann"]
+
+
+def test_4_36_none_is_passed_on_for_an_enum(queue):
+    app = App(check_arguments="warn")
+
+    @app.task
+    def welcome(plan: Plan):
+        return [plan]
+
+    task_id = queue.send(welcome.message(None)).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == [None]
+
+
+@pytest.mark.parametrize("way", ["send_all", "then", "call_all"])
+def test_4_35_a_message_made_without_a_value_gets_no_later_one(queue, way):
+    app = App(carry=[request_id])
+    report = app.task(name="report")(lambda: request_id.get("unset"))
+
+    @app.task(steps=True)
+    def fan_out(task):
+        messages = [report.message()]
+        request_id.set("r-7")
+        messages.append(report.message())
+        if way == "then":
+            return Finish(None, then=messages)
+        (task.call_all if way == "call_all" else app.get_queue().send_all)(messages)
+        return None
+
+    queue.send(fan_out.message())
+    run_claimable(queue, app)
+    assert [task.result for task in queue.tasks(function="report", newest=False)] == ["unset", "r-7"]
 
 
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):

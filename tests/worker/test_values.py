@@ -252,7 +252,7 @@ def test_4_20_a_time_in_a_repeated_or_skipped_hour_arrives(queue, at):
         (list, [(1, "c4n4ry")], "the tuple at data[0] would arrive as list"),
         (Visit, Visit(SUMMER, [Decimal(1)]), "the Decimal at data.note[0] would arrive as str"),
         (Sequence[int], (1, 2), "this tuple would arrive as list"),
-        (Iterable[int], [1, 2], "Annotate the parameter with its exact type"),
+        (Iterable[int], {1, 2}, "Annotate the parameter with its exact type"),
         (list[int] | None, [1, "c4n4ry"], "the str at data[1] does not fit"),
         (dict[str, list[date]], {"c4n4ry": [DAY, None]}, "the NoneType at data[...][1] does not fit"),
         (Annotated[int, pydantic.Field(gt=0)], 0, "(greater_than)"),

@@ -8,11 +8,11 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import date, datetime
 from functools import lru_cache, reduce
 from operator import or_
-from types import NoneType, SimpleNamespace, UnionType
+from types import GenericAlias, NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from recovery.errors import Misconfigured
@@ -21,7 +21,6 @@ from recovery.model.encoding.canonical import canonical_json
 from recovery.model.encoding.comparison import field_names, first_difference
 
 PROBLEMS_MAX: Final = 10
-_UNKNOWN_PARTS: Final = ("extra_forbidden", "unexpected_keyword_argument", "enum")
 _UNPACK_REMEDY: Final = (
     ". Unpack needs a TypedDict whose keys can be names of parameters, and whose types are imported at module level."
 )
@@ -78,12 +77,12 @@ class Reader:
         try:
             return self._adapter.validate_json(canonical_json(value))  # Strict models parse dates only from JSON.
         except pydantic.ValidationError as error:
-            problems = error.errors(include_input=False)[:PROBLEMS_MAX]
+            problems = error.errors()[:PROBLEMS_MAX]
         # Only top-level names are safe to log. Deeper ones can be payload keys, and messages can quote values.
         names = dict.fromkeys(str(problem["loc"][0]) for problem in problems if problem["loc"])
         details = (f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}".removeprefix(": ") for problem in problems)
         mismatch = MismatchError(", ".join(names), "; ".join(details), problems[0]["loc"], problems[0]["type"])
-        mismatch.is_unknown_part = all(problem["type"] in _UNKNOWN_PARTS for problem in problems)
+        mismatch.is_unknown_part = all(_is_unknown_part(problem["type"], problem["input"]) for problem in problems)
         raise mismatch
 
     def dump(self, value: Any) -> Any:
@@ -95,6 +94,11 @@ class Reader:
             return self._adapter.dump_python(value, mode="json", by_alias=True, round_trip=True, warnings=False)  # type: ignore[union-attr]
         except Exception:  # noqa: BLE001 - a serializer may raise anything, and the caller refuses the value
             return value
+
+
+def _is_unknown_part(rule: str, value: Any) -> bool:
+    """Return whether a pydantic error is about a field or enum member that newer code may have added."""
+    return rule in ("extra_forbidden", "unexpected_keyword_argument") or (rule == "enum" and value is not None)
 
 
 def serialize_by_class(value: Any) -> Any:
@@ -298,13 +302,16 @@ def _adapter_with_dates(annotation: Any) -> Any:
 
 
 def _for_pydantic(kind: Any, inside: tuple[Any, ...] = ()) -> Any:
-    """Replace each `typing.TypedDict` in an annotation with an equivalent from typing_extensions.
+    """Replace the parts of an annotation that pydantic handles badly.
 
-    Before Python 3.12, pydantic accepts only the typing_extensions version.
+    `Iterable` becomes `list`, because pydantic would produce an iterator that can be read only once. Before Python
+    3.12, a `typing.TypedDict` becomes its equivalent from typing_extensions, which pydantic requires.
     """
-    if sys.version_info >= (3, 12) or kind in inside:
+    if kind in inside:
         return kind
-    if is_typeddict(kind):
+    if (get_origin(kind) or kind) is Iterable:
+        return _for_pydantic(GenericAlias(list, get_args(kind) or (Any,)), inside)
+    if sys.version_info < (3, 12) and is_typeddict(kind):
         import typing_extensions
 
         hints = get_type_hints(kind, include_extras=True)

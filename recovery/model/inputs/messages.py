@@ -214,7 +214,7 @@ def _encoded(envelope: Envelope, settings: Limits) -> NewMessage:
             field="keep",
             limit=settings.retention_seconds,
         )
-    if settings.carry and message.carried is None and (values := current_values(settings.carry)):
+    if settings.carry and envelope.carried is None and (values := current_values(settings.carry)):
         message.carried = CARRIED.check(values, "carried")
     message.traceparent = message.traceparent or current_traceparent()
     message.fingerprint = fingerprint(message.payload, _fingerprint_fields(message))
