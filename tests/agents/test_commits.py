@@ -435,6 +435,42 @@ def test_15_23_a_task_keeps_its_branch_if_a_reviewer_has_the_same_commit(shop):
     assert git(shop.folder, "rev-parse", task.result["branch"]).strip() == task.result["commit"]
 
 
+@on_sqlite
+@pytest.mark.slow
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_15_23_a_merged_update_of_a_submodule_stays_unless_the_agent_undoes_it(shop, rolls_back):
+    git(shop.home / "library", "commit", "-qm", "Newer", "--allow-empty")
+    update = shop.task(f"{WITH_SUBMODULE} --remote").result
+    rollback = f"{WITH_SUBMODULE}; git -C library checkout -q HEAD~" if rolls_back else ""
+    task = shop.task(f"{WITH_SUBMODULE}; git merge -q {update['commit']}; {rollback}", check="true")
+    assert task.result["changed_files"] == ([] if rolls_back else ["library"])
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_23_a_submodule_that_could_not_be_fetched_is_no_change(shop):
+    git(shop.folder / "library", "commit", "-qm", "Unpushed", "--allow-empty")
+    shop.commit(shop.folder)
+    assert shop.task(WITH_SUBMODULE, check="true").result["changes"] == "no changes"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_a_check_of_only_part_of_the_commit_gets_a_warning(shop):
+    git(shop.folder, "sparse-checkout", "set", "cart")
+    assert "only part of the commit" in shop.queue.logs(shop.task("", check="true").task_id).output
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_21_a_locked_worktree_is_kept_for_longer(shop):
+    kept = Path(shop.task("touch my.env").result["kept_worktree"])
+    git(shop.folder, "worktree", "lock", str(kept))
+    os.utime(kept.with_suffix(".kept"), (1, 1))
+    shop.task("")
+    assert (kept / "my.env").exists()
+
+
 def random_turn(rng, names):
     """Return a script that writes each name into a file of that name. The check needs some of these files."""
     lines = []

@@ -31,6 +31,10 @@ LINK_WARNING: Final = (
     "{link} is a link into your own checkout, so the check may test that code, and not the commit. "
     "Install the dependencies in the command of --check."
 )
+SPARSE_WARNING: Final = (
+    "The repository is a sparse checkout, so the check gets only part of the commit. To check all of it, give "
+    "--worktree a full clone."
+)
 RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
 """Patterns for the files in which Python installers embed absolute paths. The paths are rewritten during the copy."""
 RELOCATED_BYTES_MAX: Final = 1024 * 1024
@@ -76,9 +80,9 @@ class Checkout:
         git(self.folder, "reset", "--quiet", "--hard", "--no-recurse-submodules")
         for path in self._fill(Path()):
             if path.is_symlink() and Path(os.path.realpath(path)).is_relative_to(repository.resolve()):
-                warning = LINK_WARNING.format(link=one_line(str(path.relative_to(self.worktree))))
-                warn_once(warning)
-                handlers.log(f"[check] Warning: {warning}")
+                warn_of_check(LINK_WARNING.format(link=one_line(str(path.relative_to(self.worktree)))))
+        if git(self.folder, "config", "--type=bool", "--default=false", "core.sparseCheckout") == "true":
+            warn_of_check(SPARSE_WARNING)
 
     def _fill(self, repository: Path) -> list[Path]:
         """Copy submodules and dependencies, such as `node_modules`, from the agent's worktree into this checkout.
@@ -133,6 +137,12 @@ class Checkout:
 
     def _relocated(self, text: bytes) -> bytes:
         return text.replace(os.fsencode(self.worktree), os.fsencode(self.folder))
+
+
+def warn_of_check(warning: str) -> None:
+    """Write a warning about the `--check` command to the task's log, and once to the worker's log."""
+    warn_once(one_line(warning))
+    handlers.log(f"[check] Warning: {warning}")
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:

@@ -132,13 +132,28 @@ class Worktree:
                 if git(self.folder, "hash-object", "--", name) == stored:
                     (self.folder / name).unlink()
 
-    def _update_stale_submodules(self, kept_commit: str) -> None:
-        """Update any submodules that are out of date because the task's branch has received new commits."""
-        # Otherwise, the next commit would revert the submodule changes made since `kept_commit`.
+    def _update_stale_submodules(self, earlier_commit: str, *, keeps_rollbacks: bool = False) -> None:
+        """Update the submodules that a merge or checkout has left at their version in `earlier_commit`.
+
+        Otherwise, the next commit would revert their update. With `keeps_rollbacks`, skip any submodule that has been
+        at the newer version, because the agent must have moved it back on purpose.
+        """
         for name, commit in self._initialized_submodules().items():
             checked_out = git(self.folder / name, "rev-parse", "HEAD")
-            if checked_out != commit and checked_out in git(self.folder, "ls-tree", kept_commit, "--", name):
+            if checked_out == commit or checked_out not in git(self.folder, "ls-tree", earlier_commit, "--", name):
+                continue
+            # The oldest entry is that of the clone, which checks nothing out.
+            visited = git(self.folder / name, "reflog", "--format=%H").split()[:-1]
+            if not (keeps_rollbacks and commit in visited):
                 git(self.folder, "submodule", "--quiet", "update", "--checkout", "--recursive", "--", name)
+
+    def _remove_empty_clones(self) -> None:
+        """Undo any `git submodule update --init` that failed halfway, so that it is not committed as a change."""
+        for name in self._initialized_submodules():
+            submodule = self.folder / name
+            index = submodule / git(submodule, "rev-parse", "--git-path", "index")
+            if (submodule / ".git").is_file() and not index.exists():
+                (submodule / ".git").unlink()
 
     def _initialized_submodules(self) -> dict[str, str]:
         """Map the path of each checked-out submodule to the commit that the index records for it."""
@@ -236,6 +251,8 @@ class Worktree:
         """
         # A git process that was killed may have left its lock file behind.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
+        self._remove_empty_clones()
+        self._update_stale_submodules(first_commit, keeps_rollbacks=True)
         git(self.folder, "add", "--all")
         if submodules := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
             git(self.folder, "update-index", "--", *submodules)
@@ -301,7 +318,9 @@ class Worktree:
         for marker in (data_folder() / WORKTREES / folder_key(self.repository)).glob("*.kept"):
             if time.time() - marker.stat().st_mtime > KEPT_SECONDS:
                 folder = marker.with_suffix("")
-                with suppress(Failed):  # Somebody may have committed there by hand.
+                with suppress(Failed):  # Somebody may have locked the worktree, or committed there by hand.
+                    if (folder / git(folder, "rev-parse", "--git-path", "locked")).exists():
+                        continue
                     if git(folder, "rev-parse", "HEAD") != read_stream(marker) and (folder / ".git").exists():
                         git(folder, "branch", f"recovery/kept/{folder.name}")
                 _remove_worktree(self.repository, folder)
