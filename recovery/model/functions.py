@@ -28,7 +28,7 @@ from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, with_unpacked_keywords
 from recovery.model.encoding.comparison import Loss
 from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name, restore_dropped_keys
-from recovery.model.encoding.values import can_send_unconverted, plain_argument
+from recovery.model.encoding.values import can_send_unconverted, plain_argument, with_base_types
 from recovery.model.messages import FUNCTION_KEY, Ack, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import DURATION_OF, checked_time, is_text_key
@@ -338,7 +338,7 @@ class TaskFunction(Generic[C, P, R]):
             if not (self._passes_mismatches and can_send_unconverted(value, reader, name)):
                 raise
             self._warn_of_mismatch(name if self._is_parameter(name) else "**kwargs")
-            return value
+            return with_base_types(value)
         for path, _, _, loss in losses:
             if loss is not None and (name, loss) not in self._warned:
                 self._warned.add((name, loss))

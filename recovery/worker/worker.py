@@ -108,6 +108,9 @@ class Worker(FormerWorkerMethods):
     ) -> None:
         checked_int(slots, "slots", 1, SLOTS_MAX, Misconfigured)
         self.app = handler if isinstance(handler, App) else App()
+        for option, is_set in (("slots", slots != 1), ("timeout_seconds", timeout_seconds is not None)):
+            if is_set and self.app.defaults.get(option) is not None:
+                warn_once(f"The App's defaults override this worker's {option}. Set it in only one of the two places.")
         check_approval_options(approval, approval_valid_seconds)
         routes = [guarded(route, approval, approval_valid_seconds) for route in _routes(handler, queues)]
         routes = [with_sessions(route, self.app.session) for route in routes]

@@ -690,6 +690,16 @@ def test_8_2_tasks_are_found_by_an_argument_but_not_by_a_secret(database_url, ru
             assert headers["location"] == f"/tasks?{criterion}"
 
 
+def test_8_19_an_error_in_a_compiled_library_has_its_place_in_the_users_code(queue):
+    def load(_payload):
+        with queue.engine.begin() as connection:
+            connection.exec_driver_sql("SELECT 1 WHERE 1 = 0").one()
+
+    (ack,) = send(queue, 1, None, max_attempts=1)
+    run_claimable(queue, load)
+    assert "(at test_8_incidents.py:" in queue.task(ack.task_id).reason
+
+
 def test_8_6_a_database_error_names_its_constraint_and_no_values(queue):
     def insert_twice(_payload):
         with queue.engine.begin() as connection:

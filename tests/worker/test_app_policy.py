@@ -2,6 +2,7 @@
 
 import json
 import logging
+from collections import Counter
 from collections.abc import Iterable
 from contextvars import ContextVar
 from decimal import Decimal
@@ -296,6 +297,20 @@ def test_4_35_a_message_made_without_a_value_gets_no_later_one(queue, way):
     queue.send(fan_out.message())
     run_claimable(queue, app)
     assert [task.result for task in queue.tasks(function="report", newest=False)] == ["unset", "r-7"]
+
+
+def test_4_36_a_subclass_is_sent_as_its_base_type(queue):
+    report = App(check_arguments="warn").task(name="report")(lambda summary: summary)
+    task_id = queue.send(report.message({"letters": Counter("aa")})).task_id
+    assert queue.task(task_id).payload["summary"] == {"letters": {"a": 2}}
+
+
+@on_sqlite
+def test_4_34_a_worker_warns_if_a_default_overrides_its_option(queue, caplog):
+    app = App(defaults={"timeout_seconds": 2})
+    app.task(name="poll")(lambda: None)
+    Worker(queue, app, timeout_seconds=60)
+    assert "override this worker's timeout_seconds" in caplog.text
 
 
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):

@@ -52,16 +52,22 @@ def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
     The value must survive a JSON round trip unchanged.
     """
     try:
-        plain = json.loads(encoded_json(value, name, 64 * JSON_BYTES_MAX))
-        if first_difference(value, plain) is not None:
-            return False
-        reader.read(plain)
-    except InvalidEnvelope:
+        plain = with_base_types(value)
+    except (TypeError, ValueError, RecursionError):
         return False
+    if _json_refusal(plain, name) or first_difference(value, plain):
+        return False
+    try:
+        reader.read(plain)
     except MismatchError as mismatch:
         # A worker would postpone a task whose only errors are unknown fields or enum members.
         return not mismatch.is_unknown_part
     return True
+
+
+def with_base_types(value: Any) -> Any:
+    """Copy a value through JSON, so that a subclass such as `Counter` becomes a plain `dict`."""
+    return json.loads(json.dumps(value))
 
 
 def plain_result(value: Any, function: Callable[..., Any] | None, field: str = "result") -> Any:
