@@ -202,6 +202,7 @@ class Backlogs(Repository):
             if backlog.key is not None:  # The summaries of deleted tasks are not broken down by key.
                 history.limit_to(self.now - deleted_until)
             else:
+                history.rounding_steps = MINUTE_STEPS
                 for row in DeletedRunRepository(self.unit).waits(queue, earliest):
                     # Counting them later in their minute would inflate the past backlog, and so hide growth.
                     start_age = int((self.now - row.minute_at) // STEP_SECONDS)

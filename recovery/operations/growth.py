@@ -49,6 +49,8 @@ class History:
         self.dropped = [0.0] * self.steps
         """For each time step, the number of tasks that expired or were cancelled while waiting."""
         self.is_estimate = False
+        self.rounding_steps = 0
+        """How many time steps a count may be too early, because its times were rounded."""
         self.reliable_steps = self.steps
         """The number of most recent time steps whose data is complete enough to analyze."""
 
@@ -103,7 +105,7 @@ class History:
         last = highs[-1]
         middle = min(highs[1:-1], key=lambda step: abs(2 * step - first - last))
         patience = GAP_FACTOR * max(later - earlier for earlier, later in pairwise(highs))
-        has_lasted = last - first >= max(patience, GROWTH_STEPS_MIN)
+        has_lasted = last - first >= max(patience, GROWTH_STEPS_MIN) + self.rounding_steps
         steps_since = self.steps - 1 - last
         has_stopped = steps_since > max(patience, MINUTE_STEPS) or sizes[-1] < min(sizes[middle:last])
         if has_stopped or not has_lasted:

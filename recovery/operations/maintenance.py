@@ -49,7 +49,10 @@ A lower value would starve other writers of SQLite's single write lock, and dela
 REST_FOR_RECEIPTS: Final = 1.0
 BEHIND_SECONDS: Final = 120.0
 """`purge` counts as behind if the tasks that it is deleting have been eligible for deletion for longer than this."""
+EARLY_DELETION_SECONDS: Final = 60.0
+"""How often a long purge also deletes the tasks whose `keep` has expired."""
 T = TypeVar("T")
+Sleep = Callable[[float], object]
 
 
 def purge(transactions: Transactions, settings: Settings, report: Callable[[int], object]) -> int:
@@ -59,11 +62,11 @@ def purge(transactions: Transactions, settings: Settings, report: Callable[[int]
     return deleted
 
 
-def purge_briefly(transactions: Transactions, settings: Settings, seconds: float) -> bool:
+def purge_briefly(transactions: Transactions, settings: Settings, seconds: float, sleep: Sleep = time.sleep) -> bool:
     """Purge old data within a time limit. Return False if the time ran out before the purge was complete."""
     until = time.monotonic() + seconds
-    purge_tasks(transactions, settings, lambda _: None, yields=True, until=until)
-    purge_receipts_and_workers(transactions, settings, until=until)
+    purge_tasks(transactions, settings, lambda _: None, yields=True, until=until, sleep=sleep)
+    purge_receipts_and_workers(transactions, settings, until=until, sleep=sleep)
     return time.monotonic() < until
 
 
@@ -74,24 +77,32 @@ def purge_tasks(
     *,
     yields: bool = False,
     until: float = math.inf,
+    sleep: Sleep = time.sleep,
 ) -> int:
     """Delete old tasks in batches, and return how many were deleted.
 
     Stop when `time.monotonic()` reaches `until`. With `yields=True`, also stop if another process is purging.
     """
-    deleted = delete_early(transactions, settings, until=until)
+    deleted = 0
+    delete_early_at = -math.inf
     after: int | None = 0
     while after is not None and time.monotonic() < until:
+        # In a busy database, this loop may never end, because more tasks keep reaching the retention.
+        if time.monotonic() >= delete_early_at:
+            delete_early_at = time.monotonic() + EARLY_DELETION_SECONDS
+            deleted += delete_early(transactions, settings, until=until, sleep=sleep)
         purged, seconds = _timed_write(transactions, settings, RetentionRepository.delete_after, after)
         deleted += purged.deleted
         report(deleted)
         after = None if yields and purged.has_rival else purged.after
         if after is not None:
-            time.sleep(seconds * (REST_WHEN_BEHIND if purged.late_seconds > BEHIND_SECONDS else REST))
+            sleep(seconds * (REST_WHEN_BEHIND if purged.late_seconds > BEHIND_SECONDS else REST))
     return deleted
 
 
-def delete_early(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> int:
+def delete_early(
+    transactions: Transactions, settings: Settings, *, until: float = math.inf, sleep: Sleep = time.sleep
+) -> int:
     """Delete the ended tasks whose own retention period (`keep`) has passed. Return how many were deleted."""
     # Check first, to avoid a write transaction when there is nothing to delete.
     if not Units(transactions, settings).read(lambda unit: EarlyDeletionRepository(unit).has_due()):
@@ -102,19 +113,21 @@ def delete_early(transactions: Transactions, settings: Settings, *, until: float
         (count, after), seconds = _timed_write(transactions, settings, RetentionRepository.delete_early, after)
         deleted += count
         if after is not None:
-            time.sleep(seconds * REST_WHEN_BEHIND)
+            sleep(seconds * REST_WHEN_BEHIND)
     if deleted:
         Units(transactions, settings).write(lambda unit: DeletedRunRepository(unit).forget_old())
     return deleted
 
 
-def purge_receipts_and_workers(transactions: Transactions, settings: Settings, *, until: float = math.inf) -> None:
+def purge_receipts_and_workers(
+    transactions: Transactions, settings: Settings, *, until: float = math.inf, sleep: Sleep = time.sleep
+) -> None:
     """Delete old receipts and old worker records. This scans the whole receipts table."""
     last: str | None = ""
     while last is not None and time.monotonic() < until:
         last, seconds = _timed_write(transactions, settings, RetentionRepository.delete_receipts_after, last)
         if last is not None:
-            time.sleep(seconds * REST_FOR_RECEIPTS)
+            sleep(seconds * REST_FOR_RECEIPTS)
     transactions.write(lambda connection: WorkerRepository(Unit(connection, settings)).forget_old())
 
 

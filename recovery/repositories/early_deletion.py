@@ -22,7 +22,7 @@ from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
 from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.clock import NOW, NOW_ONCE
-from recovery.storage.schema import Tables
+from recovery.storage.schema import WARNING, Tables
 from recovery.storage.settings import RETENTION_SECONDS_MIN
 
 PAGE_ROWS: Final = 1_000
@@ -52,6 +52,7 @@ class EarlyDeletionRow(NumberedRow):
     caller: int | None
     budget_usd: float | None
     has_costs: bool
+    has_warning: bool
     parent: int | None
     root: int | None
     recipient: str | None
@@ -60,8 +61,9 @@ class EarlyDeletionRow(NumberedRow):
     has_own_id: bool | None
     is_replaced: bool | None
 
-    def is_done_or_replaced(self) -> bool:
-        return self.state == states.DONE or bool(self.keep and self.is_replaced)
+    def has_gone_well(self) -> bool:
+        """Return whether the task is done without a warning for the operator, or a debounce has replaced it."""
+        return (self.state == states.DONE and not self.has_warning) or bool(self.keep and self.is_replaced)
 
     def is_part_of_caller(self) -> bool:
         """Return whether this task only stands for a workflow step: asking a question, or waiting for an event.
@@ -148,7 +150,7 @@ class EarlyDeletionRepository(Repository):
             if row.ended_at is None:
                 wait_seconds = max(row.keep, RECHECK_SHARE * (now - row.received_at))
                 rechecks[_rounded_up(now + wait_seconds)].append(row.number)
-            elif not row.is_done_or_replaced():
+            elif not row.has_gone_well():
                 ineligible.add(row.number)
             elif row.kept_until() > now:
                 rechecks[_rounded_up(row.kept_until())].append(row.number)
@@ -256,12 +258,12 @@ class EarlyDeletionRepository(Repository):
 
 
 def _has_failed(row: EarlyDeletionRow) -> bool:
-    return row.ended_at is not None and not row.is_done_or_replaced()
+    return row.ended_at is not None and not row.has_gone_well()
 
 
 def _deletable_tasks(request: Sequence[EarlyDeletionRow], now: float) -> list[EarlyDeletionRow]:
     """Given a root task and its descendants, return those that can be deleted now, with children first."""
-    if not all(row.is_done_or_replaced() for row in request):
+    if not all(row.has_gone_well() for row in request):
         return []
     newest_first = sorted(request, key=lambda row: -row.number)
     retained: set[int | None] = set()
@@ -298,11 +300,13 @@ def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa
     inbox = tables.inbox
     outbox = tables.outbox
     deletions = tables.deletions
+    journal = tables.journal
     rows = sa.select(
         *tasks.c["number", "queue", "state", "ended_at", "fence", "keep", "max_attempts", "caller", "budget_usd"],
         *tasks.c["received_at", "claimed_at"],
         function_name(tables),
         sa.exists().where(tables.costs.c.root == tasks.c.number).label("has_costs"),
+        sa.exists().where(journal.c.number == tasks.c.number, journal.c.kind == WARNING).label("has_warning"),
         waiting_since(tables).label("waiting_since"),
         *inbox.c["parent", "root"],
         outbox.c.recipient,

@@ -7,13 +7,14 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final
 
 from recovery.app import FunctionRoutes
 from recovery.errors import Busy, RecoveryError
 from recovery.model.suggestions import suggested
 from recovery.model.traces import untraced
-from recovery.operations.maintenance import delete_early, purge_briefly
+from recovery.operations.maintenance import Sleep, delete_early, purge_briefly
 from recovery.queue import Queue, database_runtime
 from recovery.worker.cron import DeclaredSchedules
 from recovery.worker.loop import NO_ANSWER, background_thread, logger
@@ -26,6 +27,10 @@ OLD_TASKS: Final = "Tasks older than %g days are still stored. To delete them, a
 RETRY_SECONDS: Final = 5.0
 MARGIN_SECONDS: Final = 0.01
 """Extra sleep time, because waking just before a schedule is due would require a second check."""
+
+
+class _Stopped(Exception):
+    """Ends a long deletion when the worker or service shuts down."""
 
 
 class Chores:
@@ -103,28 +108,29 @@ class Chores:
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
         self.sweep_at = self._now() + SWEEP_SECONDS
-        if self.purges or self.deletes_early:
-            self._delete_between_firings(has_ended)
-        if self.purges and not has_ended.is_set():
-            self.purge()
+        sleep = partial(self._sleep_and_fire, has_ended)
+        with suppress(_Stopped):
+            if self.purges or self.deletes_early:
+                self.delete_early(SWEEP_SECONDS, sleep)
+            if self.purges:
+                self.purge(sleep)
 
-    def _delete_between_firings(self, has_ended: threading.Event) -> None:
-        """Delete ended tasks that are past their retention period (`keep`), taking breaks to send scheduled tasks."""
-        while not has_ended.is_set() and self._now() < self.sweep_at:
-            seconds = min(max(self._fire_at - self._now(), MARGIN_SECONDS), PURGE_SECONDS_MAX)
-            until = time.monotonic() + seconds
-            self.delete_early(seconds)
-            if time.monotonic() < until:
-                return
+    def _sleep_and_fire(self, has_ended: threading.Event, seconds: float) -> None:
+        """Rest between two batches of deletions, but send scheduled tasks on time. Raises `_Stopped` at shutdown."""
+        until = self._now() + seconds
+        while not has_ended.wait(min(self._fire_at + MARGIN_SECONDS, until) - self._now()):
             self.fire_if_due()
+            if self._now() >= until:
+                return
+        raise _Stopped
 
     @untraced()
-    def purge(self) -> None:
+    def purge(self, sleep: Sleep = time.sleep) -> None:
         """Spend at most a few seconds deleting old tasks, and log a warning if any remain."""
         settings = self._queue.settings
         command = self._purge_command()
         try:
-            if not purge_briefly(database_runtime(self._queue).transactions, settings, PURGE_SECONDS_MAX):
+            if not purge_briefly(database_runtime(self._queue).transactions, settings, PURGE_SECONDS_MAX, sleep):
                 logger.warning(
                     "Deleting old tasks takes more than %g s. To finish, run: %s", PURGE_SECONDS_MAX, command
                 )
@@ -132,13 +138,13 @@ class Chores:
             logger.warning("Old tasks could not be deleted: %s To try again, run: %s", error, command)
 
     @untraced()
-    def delete_early(self, seconds_max: float = PURGE_SECONDS_MAX) -> None:
+    def delete_early(self, seconds_max: float = PURGE_SECONDS_MAX, sleep: Sleep = time.sleep) -> None:
         """Spend up to `seconds_max` deleting ended tasks that are past their own retention period (`keep`)."""
         if self._queue.runtime.is_service:
             return
         until = time.monotonic() + seconds_max
         try:
-            delete_early(database_runtime(self._queue).transactions, self._queue.settings, until=until)
+            delete_early(database_runtime(self._queue).transactions, self._queue.settings, until=until, sleep=sleep)
         except NO_ANSWER:
             pass
         except RecoveryError as error:

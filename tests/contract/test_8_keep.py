@@ -8,6 +8,8 @@ from typer.testing import CliRunner
 
 from recovery import App, InvalidEnvelope, ManualClock, Message, NotFound, Queue, WorkerSlots, report_cost
 from recovery.cli.app import app as command_line
+from recovery.operations import maintenance
+from recovery.repositories import retention
 from recovery.testing import run_claimable
 from tests.plugins.service import ApiInThread
 
@@ -281,3 +283,45 @@ def test_8_22_a_request_that_stays_keeps_its_whole_cost(queue, stored_after):
     assert len(stored_after(600)) == 2
     assert "$2.00" in str(queue.explain(task_id))
     assert stored_after(4 * DAY) == set()
+
+
+def test_8_22_a_workflow_with_a_warning_stays(queue, clock, stored_after):
+    people = ["ada", "bob"]
+
+    def payroll(_payload, task):
+        task.once(str.upper, people.pop())
+        task.sleep(1)
+
+    task_id = queue.send("default", {}, **SHORT).task_id
+    for _ in range(2):
+        run_claimable(queue, payroll)
+        clock.advance(2)
+    assert queue.task(task_id).state == "done"
+    assert stored_after(3_600) == {task_id}
+    assert queue.overview().attention
+
+
+def test_8_22_a_long_purge_goes_on_deleting_early(queue, clock, monkeypatch):
+    monkeypatch.setattr(maintenance, "EARLY_DELETION_SECONDS", 0)
+    monkeypatch.setattr(retention, "DELETED_MAX", 2)
+    queue.send_all([Message("default", {}, reply_to=None) for _ in range(6)])
+    finish_all(queue)
+    clock.advance(31 * DAY)
+    queue.send("default", {}, **SHORT)
+    finish_all(queue)
+    assert queue.purge(report=lambda _: clock.advance(100)) == 7
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("second", [7, 27, 47])
+def test_8_22_one_batch_on_a_level_load_is_no_growth(queue, clock, second):
+    clock.advance(60 - clock.now % 60 + second)
+    running = []
+    for tick in range(60):
+        queue.send_all([Message("default", {}, **SHORT) for _ in range(25 if tick else 1_000)])
+        queue.finish_batch([(claim, None) for claim in running])
+        running = queue.claim_batch("w", 25)
+        if tick % 12 == 0:
+            queue.purge()
+        clock.advance(5)
+        assert not queue.overview().attention
