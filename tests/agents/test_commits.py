@@ -471,6 +471,15 @@ def test_15_21_a_locked_worktree_is_kept_for_longer(shop):
     assert (kept / "my.env").exists()
 
 
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_dependencies_beside_a_tracked_package_are_copied_and_relocated(shop, monkeypatch):
+    monkeypatch.setenv("CARGO_TARGET_DIR", str(shop.home / "target"))
+    install = "mkdir node_modules; touch node_modules/own.js; git add -f node_modules; pwd > node_modules/.modules.yaml"
+    task = shop.task(install, check='grep -qx "$PWD" node_modules/.modules.yaml\n[ $CARGO_TARGET_DIR = $PWD/target ]')
+    assert task.state == "done"
+
+
 def random_turn(rng, names):
     """Return a script that writes each name into a file of that name. The check needs some of these files."""
     lines = []

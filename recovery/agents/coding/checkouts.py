@@ -35,8 +35,14 @@ SPARSE_WARNING: Final = (
     "The repository is a sparse checkout, so the check gets only part of the commit. To check all of it, give "
     "--worktree a full clone."
 )
-RELOCATED: Final = ("bin/*", "site-packages/*.pth", "site-packages/*.egg-link", "site-packages/__editable__*.py")
-"""Patterns for the files in which Python installers embed absolute paths. The paths are rewritten during the copy."""
+RELOCATED: Final = (
+    "bin/*",
+    "site-packages/*.pth",
+    "site-packages/*.egg-link",
+    "site-packages/__editable__*.py",
+    "node_modules/.modules.yaml",
+)
+"""Patterns for the files in which installers embed absolute paths. The paths are rewritten during the copy."""
 RELOCATED_BYTES_MAX: Final = 1024 * 1024
 
 

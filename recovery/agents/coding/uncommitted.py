@@ -56,7 +56,10 @@ def files_for_check(top: Path, patterns: Sequence[str], worktree: Path) -> Itera
         if path == top:
             return False
         is_named = bool(patterns) and _matches(path.relative_to(worktree), patterns)
-        return is_wanted(path.parent) or is_named or (path not in sources and _is_dependency(path))
+        if is_wanted(path.parent) or is_named:
+            return True
+        # A `vendor` folder with tracked files may be one of the project's own packages.
+        return _is_dependency(path) and not (path in sources and path.name in AMBIGUOUS)
 
     def is_leaf(path: Path) -> bool:
         return is_wanted(path) or (not patterns and _is_disposable(path, top))

@@ -84,7 +84,7 @@ def agent_remarks(task: Task) -> Iterator[str]:
     if isinstance(result.get("commit"), str) and "answer" in result:
         yield f"Commit: {one_line(result['commit'])}"
     if isinstance(result.get("check"), str) and "answer" in result:
-        yield f"Passed: {one_line(result['check'])}"
+        yield f"Passed: {one_line('; '.join(str(result['check']).strip().splitlines()))}"
     if isinstance(result.get("kept_worktree"), str):
         yield f"Kept for 7 days: {one_line(result['kept_worktree'])}"
         yield "The commit lacks this work:"
