@@ -16,6 +16,7 @@ def upgrade() -> None:
     prefix = op.get_context().opts["table_prefix"]
     op.add_column(f"{prefix}inbox", sa.Column("carried", sa.Text))
     op.add_column(f"{prefix}tasks", sa.Column("keep", sa.Double))
+    op.add_column(f"{prefix}tasks", sa.Column("first_due_at", sa.Double))
     op.add_column(f"{prefix}task_schedules", sa.Column("keep", sa.Double))
     op.add_column(f"{prefix}task_schedules", sa.Column("interval_next_at", sa.Double))
     table = f"{prefix}task_deletions"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from typing import Any, Final
 
 from recovery.model.encoding.canonical import canonical_json
@@ -15,6 +16,8 @@ SECRET_NAME: Final = re.compile(
     r"|authorization|cookie|(^|[^a-z]|(?-i:(?<=[a-z])(?=[A-Z])))(pass|auth)$",
     re.IGNORECASE,
 )
+SECRET_CHARACTERS_MIN: Final = 6
+"""A shorter secret is not masked in error messages, because it would match ordinary words."""
 MEMBER_NAME: Final = re.compile(r'"(?P<name>[^"]*)": ?')
 NAMED_VALUE: Final = re.compile(r'(?P<name>[\w-]+)="?(?P<value>.+?)"?')
 """Matches a `NAME=VALUE` search. The value may be in double quotes, because task lists print strings that way."""
@@ -36,6 +39,29 @@ def masked_start(text: str) -> str:
     return text
 
 
+def masked_error(error: str, payload: Any) -> str:
+    """Mask the payload's secrets in an error message. For example, pydantic's errors quote their whole input."""
+    for secret in sorted(_secret_strings(payload), key=len, reverse=True):
+        error = error.replace(secret, MASK)
+    return error
+
+
+def _secret_strings(payload: Any) -> Iterator[str]:
+    pending = [(payload, False)]
+    seen = set()  # The handler may have added a cycle to its payload.
+    while pending:
+        value, is_secret = pending.pop()
+        if (id(value), is_secret) in seen:
+            continue
+        seen.add((id(value), is_secret))
+        if isinstance(value, dict):
+            pending += ((item, is_secret or _is_secret(name, item)) for name, item in value.copy().items())
+        elif isinstance(value, list):
+            pending += ((item, is_secret) for item in value)
+        elif is_secret and isinstance(value, str) and len(value) >= SECRET_CHARACTERS_MIN:
+            yield value
+
+
 def _is_secret(name: object, value: object) -> bool:
     is_count = type(value) is int and "tokens" in str(name).lower()  # Such as `max_tokens`.
     return SECRET_NAME.search(str(name)) is not None and not (is_count or value is None or isinstance(value, bool))
@@ -47,16 +73,19 @@ def has_argument(payload: Any, wanted: str) -> bool:
     Nested values are searched too. Secrets never match.
     """
     named = NAMED_VALUE.fullmatch(wanted)
-    pending: list[tuple[str | None, Any]] = [(None, payload)]
+    wanted_name, wanted_value = named.group("name", "value") if named else (None, None)
+    pending = [(payload, False)]
     while pending:
-        name, value = pending.pop()
+        value, is_in_field = pending.pop()
         if isinstance(value, dict):
-            pending += (item for item in value.items() if item[0] != FUNCTION_KEY and not _is_secret(*item))
+            for name, item in value.items():
+                if name != FUNCTION_KEY and not _is_secret(name, item):
+                    pending.append((item, is_in_field or name == wanted_name))
         elif isinstance(value, list):
-            pending += ((name, item) for item in value)
+            pending += ((item, is_in_field) for item in value)
         else:
             text = value if isinstance(value, str) else json.dumps(value)
-            if text == wanted or (named is not None and named.group("name", "value") == (name, text)):
+            if text == wanted or (is_in_field and text == wanted_value):
                 return True
     return False
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -252,9 +253,13 @@ class _ConcernFinder(Repository):
         is_still_held = (tasks.c.available_at + 0 > self.now) & is_held
         subjects = sa.select(tasks.c.queue, function_name(self.tables)).where(is_still_held).distinct()
         rows: Any = self.execute(subjects).all()
-        return {(queue, function): self._held(queue, function, is_held) for queue, function in sorted(rows, key=str)}
+        counts = Counter(row.queue for row in rows)
+        return {
+            (queue, function): self._held(queue, function, is_held, has_others=counts[queue] > 1)
+            for queue, function in sorted(rows, key=str)
+        }
 
-    def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool]) -> Concern:
+    def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool], *, has_others: bool) -> Concern:
         tasks = self.tables.tasks
         is_member = self._matches_subject((queue, function))
         is_retrying = has_state(tasks, states.RETRYING) & is_member
@@ -270,6 +275,8 @@ class _ConcernFinder(Repository):
         held += f", and {behind} more wait for their keys" if behind else ""
         share = f". {'About ' * groups[0].is_estimate}{groups[0].count} of them" if groups[1:] else ""
         sentence = f"{held}, next trial {trial}{share}: {short_error(error)}"
+        if has_others:
+            sentence += f". Unpausing {queue!r} also resumes its other paused functions"
         count = rows.total + behind
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 

@@ -15,7 +15,7 @@ from recovery.model.encoding.display import quoted_text
 from recovery.model.fields import shortened
 from recovery.model.labels import asked_text
 from recovery.model.messages import function_of
-from recovery.model.secrets import masked_start
+from recovery.model.secrets import MASK, SECRET_NAME, masked_start
 from recovery.model.workflows.steps import REMARKS, StepItem, StepKind, StepNote, step_title
 from recovery.operations.repeats import Repeats, folded
 from recovery.repositories.base import Repository
@@ -71,6 +71,8 @@ class StepStatus:
     def _outcome(self) -> str:
         when = _clock_time(self.at or 0)
         value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
+        if value and SECRET_NAME.search(f"{self.name} {self.target}"):  # Such as `task.once(get_token)`.
+            value = f" {MASK}"
         if self.kind == StepKind.SLEEP:
             return f"sleep until {when}"
         if self.task_id is None:

@@ -623,7 +623,8 @@ def test_8_14_each_paused_function_has_its_own_line(queue, clock, run):
     queue.runtime.exchange(Exchange("w", updates))
     queue.note_worker("w")
     invoices, mails = queue.overview().attention
-    assert invoices.sentence == f"5 of invoice() held by a pause, next trial in 42 s: {MISSING.format(1)}"
+    others = "Unpausing 'default' also resumes its other paused functions"
+    assert invoices.sentence == f"5 of invoice() held by a pause, next trial in 42 s: {MISSING.format(1)}. {others}"
     assert mails.sentence.startswith("2 of mail() held by a pause")
     assert queue.workload().queues[0].arrived == 7
     assert run("recovery status").splitlines()[2] == "Needs attention"
@@ -714,3 +715,31 @@ def test_8_6_a_database_error_names_its_constraint_and_no_values(queue):
     }
     expected = f"IntegrityError: from a database ({details[queue.engine.dialect.name]}) (at "
     assert queue.task(ack.task_id).reason.startswith(expected)
+
+
+def test_8_14_a_delayed_task_in_a_fair_queue_has_waited_since_it_was_due(queue, clock):
+    queue.limit("default", fair=True)
+    send(queue, 2, key="acme", delay=3_600)
+    clock.advance(3_660)
+    queue.finish(queue.claim("w"), None)
+    assert queue.overview().queues[0].oldest_at == pytest.approx(clock.now - 60, abs=1)
+
+
+def test_8_21_neither_an_error_nor_a_step_gives_a_secret_away(queue, run):
+    def get_token():
+        return "hunter3"
+
+    def sign_up(payload, task):
+        task.once(get_token)
+        raise ValueError(payload)
+
+    ack = queue.send("default", {"form": {"name": "annabel", "password": "hunter2"}}, max_attempts=1)
+    run_claimable(queue, sign_up)
+    assert "{'name': 'annabel', 'password': '***'}" in queue.task(ack.task_id).reason
+    assert "hunter" not in run(f"recovery show {ack.task_id}")
+
+
+def test_8_2_a_named_argument_is_searched_at_any_depth(queue):
+    ack = queue.send("default", {"order": {"id": 77}})
+    queue.send("default", {"customer": {"id": 77}})
+    assert [task.task_id for task in queue.tasks(argument="order=77")] == [ack.task_id]

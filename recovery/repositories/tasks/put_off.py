@@ -81,11 +81,11 @@ def is_put_off(tables: Tables, kind: str) -> sa.ColumnElement[bool]:
 
 
 def waiting_since(tables: Tables) -> sa.ColumnElement[float]:
-    """Build an SQL expression for the time since which a task has been waiting to start."""
+    """Build an SQL expression for the timestamp at which a task began to wait for a worker."""
     tasks = tables.tasks
-    # A fair queue and a pause both move `available_at`. After that, only the time of the task's receipt is known.
+    # A fair queue and a pause both move `available_at`. Unless its former value was saved, use the time of receipt.
     return sa.case(
-        (tasks.c.available_at == tasks.c.key_taken_at, tasks.c.received_at),
+        (tasks.c.available_at == tasks.c.key_taken_at, sa.func.coalesce(tasks.c.first_due_at, tasks.c.received_at)),
         (tasks.c.last_error.is_(None), tasks.c.available_at),  # The usual case needs no lookup.
         (is_put_off(tables, Declined.PAUSED), tasks.c.received_at),
         else_=tasks.c.available_at,

@@ -393,7 +393,9 @@ def safe_details(error: BaseException) -> str:
     driver: Any = original(error)
     if type(driver.__cause__).__module__.startswith("asyncpg"):
         driver = driver.__cause__
-    constraint = getattr(getattr(driver, "diag", driver), "constraint_name", None)
+    fields = getattr(driver, "diag", driver)
+    # A NOT NULL constraint may have no name of its own.
+    constraint = getattr(fields, "constraint_name", None) or getattr(fields, "column_name", None)
     if hasattr(driver, "sqlite_errorname") and (failed := SQLITE_CONSTRAINT.fullmatch(str(driver))):
         constraint = failed[1]
     kind = None if driver is error else type(driver).__name__
