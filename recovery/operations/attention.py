@@ -29,7 +29,7 @@ from recovery.model.schedules import Schedule
 from recovery.model.suggestions import suggested
 from recovery.model.validation import checked_text
 from recovery.model.workflows.steps import Note
-from recovery.operations.backlogs import Backlogs
+from recovery.operations.backlogs import BEHIND_TASKS_MIN, Backlogs
 from recovery.operations.failure_groups import FailureGroups
 from recovery.operations.listing import list_queues
 from recovery.operations.long_runs import LongRuns
@@ -367,8 +367,15 @@ class _ConcernFinder(Repository):
         counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
         done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
         for queue, function, count in counts:
-            if SUCCESSES_PER_RETRY * count <= done.get((queue, function), 0):
+            are_few = SUCCESSES_PER_RETRY * count <= done.get((queue, function), 0)
+            if are_few and not self._held_up_by_retries(is_wanted & self._matches_subject((queue, function))):
                 yield queue, function
+
+    def _held_up_by_retries(self, is_wanted: sa.ColumnElement[bool]) -> int:
+        """Count the tasks that wait for the key of a task that keeps failing. Return 0 if there are only a few."""
+        tasks = self.tables.tasks
+        count = self._blocked_behind(has_state(tasks, states.RETRYING) & (tasks.c.attempts > 1) & is_wanted)
+        return count if count >= BEHIND_TASKS_MIN else 0
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
         """Summarize the tasks in one state, such as `failed`, as a single problem with their most common error."""
@@ -378,6 +385,8 @@ class _ConcernFinder(Repository):
         if rows := self._rows(tasks, condition, at.desc()):
             groups = FailureGroups(self.unit).largest(state, condition, rows.total)
             headline = f"{rows.total} {what}"
+            if state == states.RETRYING and (behind := self._held_up_by_retries(is_wanted)):
+                headline += f" ({behind} more wait for their keys)"
             concern = rows._replace(error=groups[0].error if groups else rows.error).concern(state, headline, command)
             if groups[1:]:
                 share = f"{'about ' if groups[0].is_estimate else ''}{groups[0].count} of them"

@@ -38,6 +38,16 @@ If early deletion (`keep`) leaves less history, the key's tasks are analyzed onl
 SLOTS_FACTOR_MAX: Final = 10
 SAMPLED_SHARE_MIN: Final = 0.1
 """The minimum fraction of the tasks that a backlog must make up for a sparse sample of it to be reliable."""
+STARTS_MIN: Final = 10
+UNCERTAIN_SECONDS: Final = 86_400
+"""How far ahead to look for expiring tasks if the rate was measured from fewer than `STARTS_MIN` tasks."""
+
+
+class Forecast(NamedTuple):
+    """How many tasks are expected to start per second, and for how many seconds that expectation holds."""
+
+    rate: float
+    seconds: float = math.inf
 
 
 class Backlog(NamedTuple):
@@ -119,18 +129,23 @@ class Backlogs(Repository):
         can_be_judged = waited >= MINUTE and (backlog.key is None or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
         history = self._history(status.queue, backlog) if can_be_judged else None
         limit = status.limit
-        rates = [] if limit is None or limit.rate is None else [1 / Pace.of(limit.rate).interval_seconds]
+        forecasts = []
+        if limit is not None and limit.rate is not None:
+            forecasts.append(Forecast(1 / Pace.of(limit.rate).interval_seconds))
         if history is not None:
             # The running tasks may end at once, and workers may just have been added.
             running = status.running if backlog.key is None else min(status.running, int(any(history.started)))
-            rates.append(max(history.serving_rate(max(MINUTE, waited / 2), running), history.start_rate(MINUTE)))
+            period = max(MINUTE, waited / 2)
+            if rate := max(history.serving_rate(period, running), history.start_rate(MINUTE)):
+                is_certain = history.start_rate(period) * period >= STARTS_MIN
+                forecasts.append(Forecast(rate) if is_certain else Forecast(rate, UNCERTAIN_SECONDS))
         waiting = f"{backlog.size} waiting in {status.queue!r}"
         if backlog.key is not None:
             waiting += f" for the key {backlog.key!r}"
-        rate = min(filter(None, rates), default=0)
-        if rate and (count := self._expiring(status, backlog, rate)):
-            sentence = f"About {count} of the {waiting} will expire at {_per_minute(rate)} a minute"
-            return kinds.WILL_EXPIRE, count, sentence, backlog.size / max(1, backlog.size - count)
+        for forecast in sorted(forecasts):
+            if count := self._expiring(status, backlog, forecast):
+                sentence = f"About {count} of the {waiting} will expire at {_per_minute(forecast.rate)} a minute"
+                return kinds.WILL_EXPIRE, count, sentence, backlog.size / max(1, backlog.size - count)
         if history is None or backlog.size < BEHIND_TASKS_MIN or waited < BEHIND_SECONDS:
             return None
         if (growth := history.growth()) is None:
@@ -233,12 +248,13 @@ class Backlogs(Repository):
             history.is_estimate |= sample.is_estimate
         return [max(0, int(group.start_age)) for group in groups if group.start_age is not None]
 
-    def _expiring(self, status: QueueStatus, backlog: Backlog, rate: float) -> int:
-        """Estimate how many waiting tasks will expire if workers start `rate` tasks per second."""
+    def _expiring(self, status: QueueStatus, backlog: Backlog, forecast: Forecast) -> int:
+        """Estimate how many waiting tasks will expire before they start."""
+        rate = forecast.rate
         tasks = self.tables.tasks
         conditions = self._waiting(status.queue, backlog.key)
         in_time = [is_waiting & (tasks.c.deadline + 0 > self.now) for is_waiting in conditions]
-        is_at_risk = tasks.c.deadline + 0 < self.now + backlog.size / rate
+        is_at_risk = tasks.c.deadline + 0 < self.now + min(backlog.size / rate, forecast.seconds)
         if not any(self.execute(sa.select(sa.exists().where(part, is_at_risk))).scalar() for part in in_time):
             return 0
         # `line` is the key that a task waits for, or NULL for a claimable task.

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import math
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import pairwise
+from itertools import accumulate, pairwise, zip_longest
 from typing import Any, Final
 
 import sqlalchemy as sa
@@ -44,12 +44,15 @@ class Runs:
     done: float = 0
     failed: float = 0
     seconds: list[float] = field(default_factory=list)
+    weights: list[float] = field(default_factory=list)
+    """How many tasks each item of `seconds` represents. If this is empty, they all count the same."""
 
     def add(self, row: Any) -> None:
         """Add a sampled task to the statistics. It counts as `row.weight` tasks."""
         if row.state == states.DONE:
             self.done += row.weight
             self.seconds.append(max(0.0, row.seconds))
+            self.weights.append(row.weight)
         else:
             self.failed += row.weight
 
@@ -60,7 +63,9 @@ class Runs:
 
     def percentile(self, percent: int) -> float | None:
         """Return the given percentile of the run times, or None if there are no run times."""
-        return sorted(self.seconds)[math.ceil(percent / 100 * len(self.seconds)) - 1] if self.seconds else None
+        runs = sorted(zip_longest(self.seconds, self.weights, fillvalue=1.0))
+        totals = list(accumulate(float(weight) for _, weight in runs))
+        return runs[bisect_left(totals, percent / 100 * totals[-1])][0] if runs else None
 
 
 def workload(connection: sa.Connection, settings: Settings) -> Workload:

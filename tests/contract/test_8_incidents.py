@@ -167,8 +167,8 @@ def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(datab
     app = App()
 
     @app.task(max_attempts=2, backoff=0, reply_to="bob")
-    def invoice(secret):
-        raise KeyError(f"<script>{secret}")
+    def invoice(card):
+        raise KeyError(f"<script>{card}")
 
     with Queue.open(database_url, principal="shop") as queue, ApiInThread(database_url) as api:
         task_id = queue.send_all([invoice.message("<i>47110815")])[0].task_id
@@ -184,8 +184,8 @@ def test_8_20_tracebacks_and_errors_are_for_those_who_may_read_the_payload(datab
                 api.page(path, Cookie=f"recovery={token}")[1] for path in (f"/tasks/{task_id}", "/tasks?text=invo")
             ]
             assert ("in invoice" in pages[0]) == may_read
-            assert ("secret=" in pages[0]) == may_read
-            assert ("secret=" in pages[1]) == may_read
+            assert ("card=" in pages[0]) == may_read
+            assert ("card=" in pages[1]) == may_read
             assert not any(tag in "".join(pages) for tag in ("<i>", "<script>"))
             monkeypatch.setenv("RECOVERY_TOKEN", token)
             with Queue.open(api.url) as remote:
@@ -743,3 +743,36 @@ def test_8_2_a_named_argument_is_searched_at_any_depth(queue):
     ack = queue.send("default", {"order": {"id": 77}})
     queue.send("default", {"customer": {"id": 77}})
     assert [task.task_id for task in queue.tasks(argument="order=77")] == [ack.task_id]
+
+
+def test_8_14_few_retries_need_attention_if_tasks_pile_up_behind_them(queue, clock):
+    send(queue, 30)
+    queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 30)])
+    for key in ("acme", "globex"):
+        send(queue, 7, key=key)
+    for _ in range(2):
+        assert "retrying" not in concerns(queue)
+        clock.advance(10)
+        for claim in queue.claim_batch("w", 2):
+            queue.fail(claim, REFUSED, delay=10)
+    assert "12 more wait for their keys" in concerns(queue)["retrying"].sentence
+
+
+def test_8_14_one_slow_task_is_no_forecast_for_a_week(queue, clock):
+    send(queue, 1, "report")
+    send(queue, 900)
+    queue.claim("w")
+    clock.advance(1_800)
+    queue.note_worker("w")
+    assert not concerns(queue)
+
+
+def test_8_18_the_newest_tasks_do_not_decide_the_median(queue, clock, monkeypatch):
+    monkeypatch.setattr(workload, "EXACT_TASKS", 100)
+    monkeypatch.setattr(workload, "SAMPLES", 20)
+    for count, seconds in ((600, 30), (120, 0)):
+        send(queue, count)
+        claims = queue.claim_batch("w", count)
+        clock.advance(seconds)
+        queue.finish_batch([(claim, None) for claim in claims])
+    assert queue.workload().functions[0].median_seconds == pytest.approx(30)
