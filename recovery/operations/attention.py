@@ -20,7 +20,7 @@ import sqlalchemy as sa
 from recovery.model import overview as kinds
 from recovery.model import states
 from recovery.model.durations import ago
-from recovery.model.exchange import Declined
+from recovery.model.exchange import TRIAL_SECONDS, Declined
 from recovery.model.failures import short_error
 from recovery.model.labels import subject_of
 from recovery.model.messages import QueueStatus, WorkerPause, WorkerStatus
@@ -299,11 +299,8 @@ class _ConcernFinder(Repository):
         failed_at = sa.select(sa.func.max(journal.c.claimed_at)).where(*is_failure).scalar_subquery()
         was_retried = in_state(tasks, states.PENDING) & (tasks.c.attempts > 1) & is_member
         retried_at = self.execute(sa.select(sa.func.max(failed_at)).where(was_retried)).scalar() or 0.0
-        returns_at = sa.func.min(tasks.c.available_at)
-        # This is the earliest time at which a postponed task becomes claimable again. Only the tasks postponed since
-        # the function's last failed retry are considered, unless there are none.
-        first = sa.func.coalesce(returns_at.filter(tasks.c.claimed_at >= retried_at), returns_at, self.now)
-        return float(self.execute(sa.select(first).where(is_held, is_member)).scalar_one())
+        returns_at = self.execute(sa.select(sa.func.min(tasks.c.available_at)).where(is_held, is_member)).scalar()
+        return float(max(returns_at or self.now, retried_at + TRIAL_SECONDS))
 
     def _matches_subject(self, subject: Subject) -> sa.ColumnElement[bool]:
         queue, function = subject

@@ -6,10 +6,11 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 
-from recovery import InboxRepository
+from recovery import App, InboxRepository
 from recovery.storage.backends.postgresql import notices
+from recovery.worker import Worker
 from tests.plugins.databases import only_postgresql
 
 pytestmark = only_postgresql
@@ -176,3 +177,13 @@ def test_9_12_an_interrupted_notice_leaves_the_session_usable(queue, database_ur
 
     in_session(database_url, driver, scenario)
     assert queue.count_tasks() == 2
+
+
+def test_4_26_a_result_does_not_depend_on_the_encoding_of_the_session(queue, database_url):
+    engine = sa.create_engine(sa.make_url(database_url).set(drivername="postgresql+psycopg"), client_encoding="latin1")
+    app = App(session=sessionmaker(engine))
+    price = app.task(lambda _session: "5 €", name="price", session=True)
+    task_id = queue.send(price.message()).task_id
+    Worker(queue, app).run(once=True)
+    engine.dispose()
+    assert queue.task(task_id).result == "5 €"

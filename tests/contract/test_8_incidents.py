@@ -776,3 +776,11 @@ def test_8_18_the_newest_tasks_do_not_decide_the_median(queue, clock, monkeypatc
         clock.advance(seconds)
         queue.finish_batch([(claim, None) for claim in claims])
     assert queue.workload().functions[0].median_seconds == pytest.approx(30)
+
+
+def test_8_2_a_second_argument_does_not_replace_the_first(queue, database_url):
+    send(queue, 1)
+    line = "cancel --as ann --state open --argument tenant=acme --argument order=0 --yes"
+    ran = CliRunner(env={"RECOVERY_URL": database_url}).invoke(command_line, line.split())
+    assert "only once" in ran.output
+    assert queue.has_open()

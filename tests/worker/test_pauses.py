@@ -214,6 +214,31 @@ def test_4_17_after_unpause_all_retries_run_even_if_they_fail(shop, start):
     assert {task.attempts for task in sent(shop)} == {2}
 
 
+def test_4_17_unpausing_a_mended_function_does_not_use_up_anothers_retries(shop, start):
+    billing = Billing(shop)
+    templates = {}
+    mail = billing.app.task(lambda: templates["welcome"], name="mail", backoff=15)
+    billing.send(20, is_bad=True)
+    shop.send_all(mail.message() for _ in range(8))
+    fleet = start(billing.app)
+    fleet.live(20)
+    templates["welcome"] = "Hello"
+    shop.unpause("default")
+    fleet.live(20)
+    assert shop.count_tasks(state="done") == 8
+    assert sum(task.attempts for task in shop.tasks(function="bill")) == 20 + 5
+
+
+@only_sqlite
+def test_4_17_the_next_trial_of_a_large_pause_is_within_a_minute(shop, start, monkeypatch):
+    monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
+    billing = Billing(shop)
+    billing.send(60, is_bad=True)
+    start(billing.app).live(80)
+    (pause,) = [concern for concern in shop.overview().attention if concern.kind == "function_paused"]
+    assert "next trial in 40 s" in pause.sentence
+
+
 def test_4_17_a_success_frees_retries_that_were_put_off_for_long(shop, start, monkeypatch):
     monkeypatch.setattr("recovery.worker.execution.pauses.SPACING_SECONDS_MIN", 2)  # As if claims were slow.
     billing = Billing(shop)

@@ -9,10 +9,9 @@ import math
 from dataclasses import dataclass, field
 from typing import Final
 
+from recovery.model.exchange import TRIAL_SECONDS
 from recovery.model.messages import Claim
 
-TRIAL_SECONDS: Final = 60.0
-"""The interval between trials. A trial is a task that runs during a pause to test whether the problem is fixed."""
 PUT_OFF_SECONDS: Final = 5.0
 PUT_OFF_SECONDS_MAX: Final = 600.0
 """The minimum and maximum delay for a task that the worker releases without running it."""
@@ -177,14 +176,16 @@ class Health:
         self.last_return_at = -math.inf
         return was_failing
 
-    def end_if_unpaused(self, unpauses: int, now: float) -> bool:
+    def end_if_unpaused(self, unpauses: int, now: float, *, is_only_pause: bool) -> bool:
         """Resume this paused queue or function if an operator has unpaused the queue. Return whether it resumed."""
         # `unpauses` is the queue's current count of `unpause` calls.
         has_risen = self.unpauses is not None and unpauses > self.unpauses
         self.unpauses = unpauses
         if has_risen:
             self._recover()
-            self.scattered_until = now + SCATTERED_SECONDS  # The operator wants all retries to run.
+            # The operator wants all retries to run. But if several functions are paused, they may mean another one.
+            if is_only_pause:
+                self.scattered_until = now + SCATTERED_SECONDS
             self.postponed_until = -math.inf
         return has_risen
 
