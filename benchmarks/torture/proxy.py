@@ -115,13 +115,14 @@ def _listening(tables: Tables) -> Iterator[tuple[socket.socket, tuple[str, int],
     with tables.begin() as connection:
         driver: Any = connection.connection.driver_connection
         upstream = driver.info.host, driver.info.port
+        password = driver.info.password or None  # A password file has no entry for the port of the proxy.
     with socket.create_server(("127.0.0.1", 0), backlog=128) as listening:
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         url = sa.make_url(tables.workers_url)
         # TLS checks the certificate against `host`; the connection goes to `hostaddr`.
         host = "localhost" if upstream[0].startswith("/") else upstream[0]
         query = {**url.query, "host": host, "hostaddr": "127.0.0.1", "port": str(listening.getsockname()[1])}
-        url = sa.URL.create(url.drivername, url.username, url.password, database=url.database, query=query)
+        url = sa.URL.create(url.drivername, url.username, url.password or password, database=url.database, query=query)
         yield listening, upstream, url.render_as_string(hide_password=False)
 
 
