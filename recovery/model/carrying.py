@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextvars import Context, ContextVar, copy_context
+from enum import Enum
 from typing import Any, Final
 
 from recovery.errors import InvalidEnvelope, Misconfigured
@@ -32,7 +33,13 @@ def checked_variables(variables: Iterable[ContextVar[Any]]) -> Variables:
 def current_values(variables: Variables) -> dict[str, str]:
     """Return the current values of context variables as strings, by name. Omit those that are unset or None."""
     values = {variable.name: variable.get(None) for variable in variables}
-    return {name: str(value) for name, value in values.items() if value is not None}
+    return {name: _as_text(value) for name, value in values.items() if value is not None}
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, Enum):
+        return _as_text(value.value)
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
 
 def set_values(variables: Variables, values: Mapping[str, str] | None) -> None:

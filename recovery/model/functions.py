@@ -26,9 +26,9 @@ from typing import (
 
 from recovery.errors import InvalidEnvelope, Misconfigured
 from recovery.model.encoding.annotations import MismatchError, Reader, evaluated, signature_of, with_unpacked_keywords
-from recovery.model.encoding.comparison import Loss
+from recovery.model.encoding.comparison import Loss, first_difference
 from recovery.model.encoding.unknown_fields import dropped_fields, is_field_name, restore_dropped_keys
-from recovery.model.encoding.values import can_send_unconverted, plain_argument, with_base_types
+from recovery.model.encoding.values import can_send_unconverted, is_plain_json, plain_argument, with_base_types
 from recovery.model.messages import FUNCTION_KEY, Ack, Duration, IfOpen, Message, ReplyTo, function_of
 from recovery.model.options import replacing_alternatives
 from recovery.model.validation import DURATION_OF, checked_time, is_text_key
@@ -282,9 +282,9 @@ class TaskFunction(Generic[C, P, R]):
                         kind = kind | None
                 readers[name] = Reader(list[kind] if parameter.kind is Parameter.VAR_POSITIONAL else kind)  # type: ignore[valid-type]
             except Misconfigured as error:
-                if self._passes_mismatches and isinstance(error.__cause__, NameError):
-                    warning = "Warning: The type of %s in %s is not imported at run time, so it is not checked."
-                    logger.warning(warning, name, self.name)
+                lacks_pydantic = isinstance(error.__cause__, ImportError)
+                if self._passes_mismatches and not lacks_pydantic:
+                    logger.warning("Warning: The type of %s in %s is not checked. %s", name, self.name, error)
                     readers[name] = Reader(list if parameter.kind is Parameter.VAR_POSITIONAL else Any)
                     continue
                 reason = f"The parameter {name} of {self.name}: {error}{self._decorator_hint}"
@@ -406,6 +406,10 @@ class TaskFunction(Generic[C, P, R]):
             raise UnknownArgumentError(f"{part} in the argument {name!r} of {self.name!r}", remedy) from None
         if value is plain:
             return value
+        # pydantic would turn "007" into 7. Its result is needed only for types that JSON lacks.
+        if self._passes_mismatches and first_difference(plain, value) and is_plain_json(value):
+            self._warn_of_mismatch(name)
+            return plain
         if self._passes_mismatches and restore_dropped_keys(plain, value):
             self._warn_of_mismatch(name)
         for dropped, _, _ in dropped_fields(plain, value):

@@ -3,7 +3,7 @@
 import json
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 from decimal import Decimal
 from enum import Enum
@@ -311,6 +311,26 @@ def test_4_34_a_worker_warns_if_a_default_overrides_its_option(queue, caplog):
     app.task(name="poll")(lambda: None)
     Worker(queue, app, timeout_seconds=60)
     assert "override this worker's timeout_seconds" in caplog.text
+
+
+@pytest.mark.parametrize("annotation", [Sequence[int], Worker | list, "a list of ids"])
+def test_4_36_json_arrives_unchanged_whatever_the_annotation(queue, annotation):
+    app = App(check_arguments="warn")
+
+    @app.task
+    def locate(codes: annotation):
+        return codes
+
+    task_id = queue.send(locate.message(["007"])).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == ["007"]
+
+
+@pytest.mark.parametrize("value", [Enum("Region", {"EU": "eu"}, type=str).EU, b"eu"], ids=["enum", "bytes"])
+def test_4_35_an_enum_or_bytes_are_carried_as_their_text(value):
+    region = ContextVar("region")
+    region.set(value)
+    assert App(carry=[region]).task(name="store")(lambda: None).message().carried == {"region": "eu"}
 
 
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):

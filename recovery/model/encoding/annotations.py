@@ -152,7 +152,7 @@ def evaluated(annotation: Any, function: Callable[..., Any]) -> Any:
     # Evaluate only this annotation, because the others may use types imported only under `TYPE_CHECKING`.
     try:
         return get_type_hints(SimpleNamespace(__annotations__={"_": annotation}), names, include_extras=True)["_"]
-    except (NameError, AttributeError) as error:
+    except (NameError, AttributeError, SyntaxError, TypeError) as error:
         name = getattr(annotation, "__forward_arg__", annotation)
         raise Misconfigured(f"The type {name} is unknown. Import it at module level.") from error
 

@@ -65,6 +65,15 @@ def can_send_unconverted(value: Any, reader: Reader, name: str) -> bool:
     return True
 
 
+def is_plain_json(value: Any) -> bool:
+    """Return whether a value consists only of JSON's own types, without a date, an enum or a model."""
+    if type(value) is dict:
+        return all(type(key) is str and is_plain_json(item) for key, item in value.items())
+    if type(value) is list:
+        return all(map(is_plain_json, value))
+    return value is None or type(value) in (str, int, float, bool)
+
+
 def with_base_types(value: Any) -> Any:
     """Copy a value through JSON, so that a subclass such as `Counter` becomes a plain `dict`."""
     return json.loads(json.dumps(value))
