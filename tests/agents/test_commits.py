@@ -480,6 +480,38 @@ def test_15_18_dependencies_beside_a_tracked_package_are_copied_and_relocated(sh
     assert task.state == "done"
 
 
+@on_sqlite
+@pytest.mark.slow
+def test_15_16_a_follow_up_builds_on_the_latest_one(shop):
+    plan = shop.task("")
+
+    def follow_up(script, **options):
+        task_id = shop.queue.continue_task(plan.task_id, {"prompt": "More."}).task_id
+        shop.work(script, **options)
+        return shop.queue.task(task_id)
+
+    feature = follow_up("touch feature").result
+    git(shop.folder, "branch", "review", feature["commit"])
+    assert follow_up("").result["branch"] == feature["branch"]
+    git(shop.folder, "branch", "-D", feature["branch"])
+    assert follow_up("", check="test -e feature").state == "done"
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_16_a_follow_up_waits_for_the_check_of_a_cancelled_one(shop):
+    first = shop.task("")
+    cancelled, corrected = (shop.queue.continue_task(first.task_id, {"prompt": text}).task_id for text in "ab")
+    check = "touch ~/checks; for _ in $(seq 20); do [ -e ~/began ] || sleep 0.1; done"  # Time to get in between.
+    worker = threading.Thread(target=shop.work, kwargs={"check": check})
+    worker.start()
+    wait_for((shop.home / "checks").exists)
+    shop.queue.cancel(cancelled)
+    shop.work("touch ~/began; sleep 1; touch corrected")  # Time for the other worker to delete the worktree.
+    worker.join()
+    assert shop.queue.task(corrected).result["changed_files"] == ["corrected"]
+
+
 def random_turn(rng, names):
     """Return a script that writes each name into a file of that name. The check needs some of these files."""
     lines = []

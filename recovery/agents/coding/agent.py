@@ -18,7 +18,7 @@ from recovery import handlers
 from recovery.agents.coding import acp, codex_server
 from recovery.agents.coding.acp import TOOLS_LISTED
 from recovery.agents.coding.checks import Check, end_checks, failure_of
-from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, prompt_of
+from recovery.agents.coding.conversation import AGAIN, REQUEST, Conversation, History, prompt_of
 from recovery.agents.coding.costs import Spending
 from recovery.agents.coding.failures import complains, no_tools, obstacle, protocol_failure, unknown_ending
 from recovery.agents.coding.git import OTHER_REPOSITORY, as_commit
@@ -146,12 +146,21 @@ class AgentHandler:
         """Run the agent on the task, and return its answer as the task's result."""
         if self._repository is None:
             return self._result_in_folder(payload, claim)
+        checkpoint = checkpoint_of(claim)
+        with ExitStack() as stack:
+            # Follow-ups share a worktree, and a cancelled one may still be using it.
+            if earlier_ids(checkpoint) and NAME.fullmatch(name := str(checkpoint.get("worktree"))):
+                with release_on_worker_fault(began=False):
+                    stack.enter_context(locked(self._repository, name))
+            return self._result_in_repository(payload, claim, self._repository)
+
+    def _result_in_repository(self, payload: Any, claim: Claim, repository: Path) -> dict[str, Any]:
         with release_on_worker_fault(began=False):
-            worktree, claim = self._open_worktree(self._repository, claim)
-            keeps_branch = bool(earlier_ids(checkpoint_of(claim))) and "branch" in self._result_of_parent(claim)
+            worktree, claim = self._open_worktree(repository, claim)
+            keeps_branch = bool(earlier_ids(checkpoint_of(claim))) and "branch" in self._previous_result(claim)
         try:
             result = self._result_in_worktree(payload, claim, worktree)
-            with locked(self._repository):
+            with locked(repository):
                 return result | worktree.close(keeps_branch=keeps_branch or bool(result["changed_files"]))
         except Failed as error:
             place = f"; its work is on the branch {worktree.branch}, in {worktree.folder}"
@@ -190,7 +199,7 @@ class AgentHandler:
         Return the worktree and the updated claim.
         """
         checkpoint = checkpoint_of(claim)
-        parent_result = self._result_of_parent(claim)
+        parent_result = self._previous_result(claim)
         commit = as_commit(parent_result.get("commit"))
         if self._check is not None:
             self._check.note_parent_result(parent_result)
@@ -300,7 +309,7 @@ class AgentHandler:
         steps = AgentSteps(run, self._sends_to, self._asks)
         if (session := _session_of(report, run)) is not None:
             conversation.record(session)
-            conversation.record_follow_up(session)
+            conversation.history.record(session)
             self._runs.note(replace(claim, checkpoint=checkpoint_of(claim) | {"session": session}), run, has_ended=True)
         if self._has_tools and self._profile.setup and report.answer is not None and not (run / TOOLS_LISTED).exists():
             # Grok 1.0 waits only two seconds for the tools. The answer may still be valid, so only warn.
@@ -410,9 +419,12 @@ class AgentHandler:
         files = ("output", "errors") if errors else ("output",)
         return "\n".join(read_stream(run / name) for name in files)
 
-    def _result_of_parent(self, claim: Claim) -> dict[str, Any]:
+    def _previous_result(self, claim: Claim) -> dict[str, Any]:
+        """Return the result that this task builds on: that of the previous follow-up, or else of its parent."""
         task = self._queue.task(claim.task_id)
         parent = self._queue.task(task.parent) if task and task.parent else None
+        if earlier := list(History(self._queue, claim, self._name).done_tasks()):
+            parent = earlier[-1]
         return parent.result if parent and isinstance(parent.result, dict) else {}
 
 

@@ -386,7 +386,7 @@ def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
     def try_reserve() -> bool:
         if not _try_lock(reservation):
             return False
-        with lock_of(place).open("a") as lock:
+        with _lock_file(lock_of(place)) as lock:
             # A run whose worker has died still holds the folder's lock. In that case, only the attempt that takes over
             # the run gets the reservation.
             if _try_lock(lock) or (earlier_run is not None and is_locked(earlier_run)):
@@ -394,9 +394,19 @@ def reserved(place: Path, earlier_run: Path | None) -> Iterator[None]:
         fcntl.flock(reservation, fcntl.LOCK_UN)
         return False
 
-    with lock_of(place).with_suffix(".reserved").open("a") as reservation:
+    with _lock_file(lock_of(place).with_suffix(".reserved")) as reservation:
         wait_until(try_reserve, math.inf)
         yield
+
+
+@contextmanager
+def _lock_file(path: Path) -> Iterator[IO[str]]:
+    """Open a lock file, and unlock it after the block. Closing it is not enough if the process has forked."""
+    with path.open("a") as file:
+        try:
+            yield file
+        finally:
+            fcntl.flock(file, fcntl.LOCK_UN)
 
 
 def _try_lock(file: IO[str]) -> bool:
@@ -408,12 +418,12 @@ def _try_lock(file: IO[str]) -> bool:
 
 
 @contextmanager
-def locked(repository: Path) -> Iterator[None]:
-    """Hold a per-repository lock while a worktree is being created or removed.
+def locked(repository: Path, worktree_name: str = "") -> Iterator[None]:
+    """Lock a repository against other workers or, with a name, only one of its worktrees.
 
-    Git commands fail if they encounter a partially created worktree.
+    Lock the repository to create or remove a worktree, because git commands fail on a partially created one.
     """
-    with (make_data_folder(WORKTREES) / f"{folder_key(repository)}.lock").open("w") as lock:
+    with _lock_file(make_data_folder(WORKTREES) / f"{folder_key(repository)}{worktree_name}.lock") as lock:
         wait_until(lambda: _try_lock(lock), math.inf)
         yield
 
