@@ -82,11 +82,15 @@ class WakeDelay:
         self._has_worked = False
 
     def reset(self) -> None:
-        """Reset the worker's polling delay to zero. Call this when the worker has claimed or ended a task."""
+        """Reset the worker's polling delay to zero. Call this when the worker has finished its tasks."""
         self._seconds = 0.0
         self._has_worked = True
         if (interrupt := self.interrupt) is not None:
             interrupt()
+
+    def give_way(self) -> None:
+        """Take the longest delay, so that a busy or failing worker does not attract the new tasks."""
+        self._seconds = min(self.rivals * RIVAL_SECONDS, DELAY_SECONDS_MAX)
 
     def record_poll(self) -> None:
         """Double the worker's polling delay, up to a limit, if the worker has been idle since its last poll."""

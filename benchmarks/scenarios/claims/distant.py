@@ -9,8 +9,9 @@ has as many slots, in up to 4 processes. "Spread" is the gap between the fastest
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from statistics import median
 
 from ...harness import handlers, server
 from ...harness.databases import Database
@@ -31,22 +32,49 @@ SECONDS = 1.2
 """About how long a measurement lasts with the usual `--tasks`."""
 PROCESSES_MAX = 4
 CONNECTIONS_PER_PROCESS = 4
+BUSY_FACTOR = 1.25
+"""If one row's round trips take so many times as long as another's, they have waited for the processor."""
 TERMINAL_COLUMNS = ("tasks_per_second", "spread_percent", "lock_wait_percent", "round_trip_ms")
 
 
 def run(database: Database, sizes: Sizes) -> Iterator[Point]:
-    """Measure each number of workers. Without `--rounds`, the largest gets as many rounds as a verdict needs."""
+    """Measure each number of workers. Without `--rounds`, the one in the verdict gets further rounds."""
     if database.is_sqlite:
         return
     most = max(sizes.workers)
     connections = max(most, CONNECTIONS_PER_PROCESS * min(most, PROCESSES_MAX))
     server.require_connections(database, connections, "Ask for fewer with --workers, or use --embedded.")
-    further_rounds = [] if sizes.has_rounds else [most] * (ROUNDS_MIN - 1)
-    for turn, workers in enumerate([*sorted(sizes.workers), *further_rounds], sizes.round):
+    measured: list[Point] = []
+
+    def worker_counts() -> Iterator[int]:
+        yield from sorted(sizes.workers)
+        if not sizes.has_rounds:
+            yield from [judged_count(measured)] * (ROUNDS_MIN - 1)
+
+    for turn, workers in enumerate(worker_counts(), sizes.round):
         # The order changes, so that a machine that slows down favours no row.
         names = list(STRATEGIES)[:: -1 if turn % 2 else 1]
         points = {name: _measure(database, name, workers, sizes) for name in names}
+        measured += points.values()
         yield from (points[name] for name in STRATEGIES)
+
+
+def judged_count(points: Sequence[Point]) -> int:
+    """Return the number of workers that the verdict is about: the largest, or the second if only that was fair."""
+    largest_counts = sorted({point["workers"] for point in points}, reverse=True)[:2]
+    return next((count for count in largest_counts if is_fair(points, count)), largest_counts[0])
+
+
+def round_trips_ms(points: Sequence[Point], workers: int) -> list[float]:
+    """Return the median round trip of each way to claim, with this many workers."""
+    rows = [point for point in points if point["workers"] == workers]
+    return [median(point["round_trip_ms"] for point in rows if point["worker"] == name) for name in STRATEGIES]
+
+
+def is_fair(points: Sequence[Point], workers: int) -> bool:
+    """Return whether all ways to claim had about the same round trips, with this many workers."""
+    trips_ms = round_trips_ms(points, workers)
+    return max(trips_ms) <= BUSY_FACTOR * min(trips_ms)
 
 
 def _measure(database: Database, name: str, workers: int, sizes: Sizes) -> Point:

@@ -7,11 +7,9 @@ from statistics import median
 
 from ...harness.measure import ROUNDS_MIN, Point, spread
 from ...harness.workers import WORK
-from .distant import REAL, SKIPPING, STRATEGIES, WAITING
+from .distant import REAL, SKIPPING, STRATEGIES, WAITING, is_fair, judged_count, round_trips_ms
 
 NOTHING_LOST = "No task was lost or claimed twice"
-BUSY_FACTOR = 1.25
-"""If one row's round trips take so many times as long as another's, they have waited for the processor."""
 
 
 def conclusion(points: Sequence[Point]) -> str:
@@ -23,15 +21,13 @@ def conclusion(points: Sequence[Point]) -> str:
 
 
 def _judge_distant(points: Sequence[Point]) -> str:
-    largest_counts = sorted({point["workers"] for point in points}, reverse=True)[:2]
-    fair_counts = [count for count in largest_counts if _is_fair(points, count)]
-    most = (fair_counts or largest_counts)[0]
+    most = judged_count(points)
     crowded = [point for point in points if point["workers"] == most]
     skipping = _rates(crowded, worker=SKIPPING)
     distance_ms = median(point["round_trip_ms"] for point in crowded)
     doubt = ""
-    if not fair_counts:
-        longest_ms = max(_round_trips_ms(points, most))
+    if not is_fair(points, most):
+        longest_ms = max(round_trips_ms(points, most))
         doubt = f", but this machine was too busy for a fair comparison: round trips took up to {longest_ms:.0f} ms"
     return (
         f"With {_counted(most, 'worker')} and {points[0]['database']} {distance_ms:.1f} ms away, SKIP LOCKED "
@@ -40,17 +36,6 @@ def _judge_distant(points: Sequence[Point]) -> str:
         f"{_compare(_rates(crowded, worker=REAL), skipping, 'plain SKIP LOCKED')}. "
         f"{NOTHING_LOST}{doubt}."
     )
-
-
-def _round_trips_ms(points: Sequence[Point], workers: int) -> list[float]:
-    """Return the median round trip of each way to claim, with this many workers."""
-    rows = [point for point in points if point["workers"] == workers]
-    return [median(point["round_trip_ms"] for point in rows if point["worker"] == name) for name in STRATEGIES]
-
-
-def _is_fair(points: Sequence[Point], workers: int) -> bool:
-    trips_ms = _round_trips_ms(points, workers)
-    return max(trips_ms) <= BUSY_FACTOR * min(trips_ms)
 
 
 def _judge_sqlite(points: Sequence[Point]) -> str:
