@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Collection
+from functools import lru_cache
 from typing import Any, Final
 
 from recovery.model.encoding.canonical import canonical_json
@@ -18,6 +19,7 @@ SECRET_NAME: Final = re.compile(
 )
 SECRET_CHARACTERS_MIN: Final = 6
 """A shorter secret is not masked in error messages, because it would match ordinary words."""
+ERROR_PLACE: Final = r"(?P<place>\bat [\w.-]+\.py:[0-9]+)"
 MEMBER_NAME: Final = re.compile(r'"(?P<name>[^"]*)": ?')
 NAMED_VALUE: Final = re.compile(r'(?P<name>[\w-]+)="?(?P<value>.+?)"?')
 """Matches a `NAME=VALUE` search. The value may be in double quotes, because task lists print strings that way."""
@@ -39,32 +41,36 @@ def masked_start(text: str) -> str:
     return text
 
 
-def masked_error(error: str, payload: Any) -> str:
-    """Mask the payload's secrets in an error message. For example, pydantic's errors quote their whole input."""
-    for secret in sorted(_secret_strings(payload), key=len, reverse=True):
-        error = error.replace(secret, MASK)
-    return error
+def masked_error(error: str, secrets: Collection[str]) -> str:
+    """Mask secrets in an error message, but leave its file and line alone, because failures are grouped by them."""
+    quoted = {form for secret in secrets for form in (secret, repr(secret)[1:-1]) if form in error}
+    pattern = "|".join([ERROR_PLACE, *map(re.escape, sorted(quoted, key=len, reverse=True))])
+    return re.sub(pattern, lambda match: match["place"] or MASK, error)
 
 
-def _secret_strings(payload: Any) -> Iterator[str]:
+def secret_strings(payload: Any) -> list[str]:
+    """Return the strings in a payload that an error message must not show."""
+    secrets = []
     pending = [(payload, False)]
-    seen = set()  # The handler may have added a cycle to its payload.
     while pending:
         value, is_secret = pending.pop()
-        if (id(value), is_secret) in seen:
-            continue
-        seen.add((id(value), is_secret))
         if isinstance(value, dict):
-            pending += ((item, is_secret or _is_secret(name, item)) for name, item in value.copy().items())
+            pending += [(item, is_secret or _is_secret_name(name)) for name, item in value.items()]
         elif isinstance(value, list):
-            pending += ((item, is_secret) for item in value)
+            pending += [(item, is_secret) for item in value]
         elif is_secret and isinstance(value, str) and len(value) >= SECRET_CHARACTERS_MIN:
-            yield value
+            secrets.append(value)
+    return secrets
+
+
+@lru_cache(maxsize=1_024)
+def _is_secret_name(name: str) -> bool:
+    return SECRET_NAME.search(name) is not None
 
 
 def _is_secret(name: object, value: object) -> bool:
     is_count = type(value) is int and "tokens" in str(name).lower()  # Such as `max_tokens`.
-    return SECRET_NAME.search(str(name)) is not None and not (is_count or value is None or isinstance(value, bool))
+    return _is_secret_name(str(name)) and not (is_count or value is None or isinstance(value, bool))
 
 
 def has_argument(payload: Any, wanted: str) -> bool:

@@ -68,6 +68,7 @@ SKIPS_MIN: Final = 3
 """How many consecutive runs a schedule must skip, because its last task is still open, before it is reported."""
 LARGE_TASKS: Final = 50_000
 SUCCESS_SECONDS: Final = 600
+OUTAGE_FAILURES: Final = 5
 SUCCESSES_PER_RETRY: Final = 10
 """The ratio of successes to retrying tasks at or above which a function's retries are not reported.
 
@@ -276,7 +277,7 @@ class _ConcernFinder(Repository):
         share = f". {'About ' * groups[0].is_estimate}{groups[0].count} of them" if groups[1:] else ""
         sentence = f"{held}, next trial {trial}{share}: {short_error(error)}"
         if has_others:
-            sentence += f". Unpausing {queue!r} also resumes its other paused functions"
+            sentence = f"{sentence.rstrip('.')}. Unpausing {queue!r} also resumes its other paused functions"
         count = rows.total + behind
         return Concern(Declined.PAUSED.value, count, sentence, suggested("unpause", queue), queue, rows.task_ids)
 
@@ -365,8 +366,16 @@ class _ConcernFinder(Repository):
         done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
         for queue, function, count in counts:
             are_few = SUCCESSES_PER_RETRY * count <= done.get((queue, function), 0)
-            if are_few and not self._held_up_by_retries(is_wanted & self._matches_subject((queue, function))):
+            is_member = is_wanted & self._matches_subject((queue, function))
+            if are_few and not (self._held_up_by_retries(is_member) or self._only_fails((queue, function), is_member)):
                 yield queue, function
+
+    def _only_fails(self, subject: Subject, is_member: sa.ColumnElement[bool]) -> bool:
+        """Return whether several tasks have failed since a function's last success, as in an outage."""
+        tasks = self.tables.tasks
+        starts = sa.select(tasks.c.claimed_at).where(has_state(tasks, states.RETRYING), is_member)
+        since = self.execute(starts.order_by(tasks.c.claimed_at.desc()).offset(OUTAGE_FAILURES - 1).limit(1)).scalar()
+        return since is not None and not self.workload.done_counts(self.now - since + 1).get(subject)
 
     def _held_up_by_retries(self, is_wanted: sa.ColumnElement[bool]) -> int:
         """Count the tasks that wait for the key of a task that keeps failing. Return 0 if there are only a few."""

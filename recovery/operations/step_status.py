@@ -71,7 +71,8 @@ class StepStatus:
     def _outcome(self) -> str:
         when = _clock_time(self.at or 0)
         value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
-        if value and SECRET_NAME.search(f"{self.name} {self.target}"):  # Such as `task.once(get_token)`.
+        function = (self.label or "").partition("(")[0]
+        if value and SECRET_NAME.search(f"{self.name} {self.target} {function}"):  # Such as `task.once(get_token)`.
             value = f" {MASK}"
         if self.kind == StepKind.SLEEP:
             return f"sleep until {when}"

@@ -784,3 +784,26 @@ def test_8_2_a_second_argument_does_not_replace_the_first(queue, database_url):
     ran = CliRunner(env={"RECOVERY_URL": database_url}).invoke(command_line, line.split())
     assert "only once" in ran.output
     assert queue.has_open()
+
+
+@pytest.mark.parametrize("error", [ValueError, Failed])
+@pytest.mark.parametrize("password", ["hunter2\n", "test_8_incidents"])
+def test_8_21_a_secret_that_the_handler_removes_is_masked_but_the_place_is_not(queue, error, password):
+    def log_in(payload):
+        raise error(f"{payload.pop('password')!r} is wrong")
+
+    ack = queue.send("default", {"password": password}, max_attempts=1)
+    (outcome,) = run_claimable(queue, log_in)
+    assert "'***' is wrong" in queue.task(ack.task_id).reason
+    assert "hunter" not in outcome.error
+    assert "at test_8_incidents.py:" in concerns(queue)["failed"].groups[0].cause
+
+
+def test_8_14_successes_before_an_outage_do_not_excuse_its_slow_failures(queue, clock):
+    send(queue, 105)
+    queue.finish_batch([(claim, None) for claim in queue.claim_batch("w", 100)])
+    for _ in range(5):
+        assert "retrying" not in concerns(queue)
+        clock.advance(10)
+        queue.fail(queue.claim("w"), REFUSED, delay=100)
+    assert concerns(queue)["retrying"].count == 5
