@@ -17,10 +17,11 @@ from recovery.model.queue_limits import Pace
 from recovery.model.suggestions import suggested, suggested_app
 from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
-from recovery.operations.sampling import Sample, complete_sample, first_claimed_at, is_work
+from recovery.operations.sampling import Sample, complete_sample, is_work
 from recovery.operations.workload import MINUTE, WorkloadRepository
 from recovery.repositories.base import Repository, first_by
-from recovery.repositories.deleted_runs import DeletedRunRepository
+from recovery.repositories.deleted_runs import DROPPED, DeletedRunRepository
+from recovery.repositories.entries import first_claimed_at
 from recovery.repositories.keys import SEPARATOR
 from recovery.repositories.tasks.lists import function_name
 from recovery.repositories.tasks.put_off import waiting_since
@@ -58,6 +59,8 @@ class Backlog(NamedTuple):
     key: str | None = None
     is_busy: bool = True
     """False if the task that holds the key is neither running nor claimable."""
+    lacks_history: bool = False
+    """True for a key whose tasks have `keep`. The summaries of deleted tasks are not broken down by key."""
 
 
 class Backlogs(Repository):
@@ -104,6 +107,7 @@ class Backlogs(Repository):
             oldest_at.label("oldest_at"),
             tasks.c.key,
             is_counted.label("is_busy"),
+            sa.func.count(tasks.c.keep).label("keep_count"),
             sa.func.sum(size).filter(is_counted).over().label("total_size"),
             sa.func.min(oldest_at).filter(is_counted).over().label("total_oldest_at"),
             sa.func.row_number().over(order_by=(size.desc(), tasks.c.key)).label("rank"),
@@ -115,7 +119,10 @@ class Backlogs(Repository):
         total = claimable
         if rows and rows[0].total_size:
             total = Backlog(claimable.size + int(rows[0].total_size), min(claimable.oldest_at, rows[0].total_oldest_at))
-        return [total, *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy)) for row in rows)]
+        return [
+            total,
+            *(Backlog(row.size, row.oldest_at, row.key, bool(row.is_busy), row.keep_count > 0) for row in rows),
+        ]
 
     def _problem(self, status: QueueStatus, backlog: Backlog) -> tuple[str, int, str, float] | None:
         """Check whether a backlog keeps growing or has tasks that will expire.
@@ -126,7 +133,7 @@ class Backlogs(Repository):
         waited = self.now - backlog.oldest_at
         stored_seconds = self.now - self._workload.deleted_until.get(status.queue, -math.inf)
         # To save queries, read the history only if some task has waited for at least a minute.
-        can_be_judged = waited >= MINUTE and (backlog.key is None or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
+        can_be_judged = waited >= MINUTE and (not backlog.lacks_history or stored_seconds >= KEY_HISTORY_SECONDS_MIN)
         history = self._history(status.queue, backlog) if can_be_judged else None
         limit = status.limit
         forecasts = []
@@ -214,14 +221,15 @@ class Backlogs(Repository):
         if share < SAMPLED_SHARE_MIN and samples[-1].is_estimate:
             history.reliable_steps = min(history.steps, 1 + max(exact_ages, default=history.steps))
         if (deleted_until := self._workload.deleted_until.get(queue, earliest)) > earliest:
-            if backlog.key is not None:  # The summaries of deleted tasks are not broken down by key.
+            if backlog.lacks_history:
                 history.limit_to(self.now - deleted_until)
-            else:
+            elif backlog.key is None:
                 history.rounding_steps = MINUTE_STEPS
                 for row in DeletedRunRepository(self.unit).waits(queue, earliest):
                     # Counting them later in their minute would inflate the past backlog, and so hide growth.
                     start_age = int((self.now - row.minute_at) // STEP_SECONDS)
-                    history.add(float(row.run_count), start_age + row.wait_minutes * MINUTE_STEPS, start_age)
+                    arrival_age = start_age + row.wait_minutes * MINUTE_STEPS
+                    history.add(float(row.run_count), arrival_age, start_age, was_dropped=row.function == DROPPED)
         return history
 
     def _add(

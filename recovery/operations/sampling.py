@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from recovery.model import states
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, first_by
-from recovery.repositories.entries import TASK
+from recovery.repositories.entries import first_claimed_at
 from recovery.repositories.tasks.put_off import waiting_since
 from recovery.storage.backends.sql import is_same, json_values
 from recovery.storage.schema import Tables
@@ -118,16 +118,6 @@ def is_work(tasks: sa.Table) -> sa.ColumnElement[bool]:
     """
     is_done_on_receipt = (tasks.c.state == states.DONE) & tasks.c.claimed_at.is_(None)
     return (tasks.c.max_attempts != QUESTION_ATTEMPTS) & ~is_done_on_receipt
-
-
-def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
-    """Build a subquery that reads the time of a task's first claim from the journal.
-
-    It is NULL if the first run is still going or ended the task, because such a run has no journal entry.
-    """
-    journal = tables.journal
-    runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
-    return first_by(runs.correlate(tables.tasks), journal.c.fence).scalar_subquery()
 
 
 def first_due_at(tables: Tables) -> sa.ColumnElement[float]:

@@ -19,7 +19,7 @@ from recovery.operations.sampling import Sample, Sampler, complete_sample, first
 from recovery.repositories import Unit, WorkerRepository
 from recovery.repositories.base import Repository
 from recovery.repositories.deleted_runs import DeletedRunRepository
-from recovery.repositories.entries import TASK, Kind
+from recovery.repositories.entries import longest_earlier_run
 from recovery.repositories.tasks.lists import function_name
 from recovery.storage.clock import NOW
 from recovery.storage.schema import in_state, is_running
@@ -30,7 +30,6 @@ EXACT_FACTOR_MAX: Final = 40
 SAMPLES: Final = 400
 MINUTE: Final = 60
 HOUR: Final = 3_600
-WAITS: Final = (Kind.SUSPENDED.value, Kind.SLEPT.value)
 DELETED_RUNS_PER_MINUTE_MAX: Final = 20
 """The maximum number of deleted tasks per minute to include when computing a function's usual run time."""
 BACKLOGS_MAX: Final = 3
@@ -136,10 +135,7 @@ class WorkloadRepository(Repository):
     def usual_runs(self, queues: Sequence[str]) -> dict[tuple[str, str | None], Runs]:
         """Return the run times of a sample of successful tasks, grouped by queue and function."""
         tasks = self.tables.tasks
-        journal = self.tables.journal
-        is_run = (journal.c.number == tasks.c.number, journal.c.subject == TASK, journal.c.kind.in_(WAITS))
-        # A workflow runs several times, between its waits. Only its longest run is included.
-        before_waits = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at)).where(*is_run).label("earlier")
+        before_waits = longest_earlier_run(self.tables).label("earlier")
         runs = self._runs().add_columns(before_waits).where(tasks.c.queue.in_(queues), tasks.c.state == states.DONE)
         rows = {row.number: row for sample in self._samples for row in self.execute(sample.restrict(runs))}
         usual = defaultdict[tuple[str, str | None], Runs](Runs)

@@ -21,6 +21,12 @@ MINUTE: Final = 60
 DETAIL_SECONDS: Final = 86_400
 LONG_SECONDS: Final = 360
 """After a day, only the summaries with a run or a wait this long are kept. Warnings about nightly work need them."""
+DROPPED: Final = "recovery:dropped"
+FIRST_WAIT: Final = "recovery:first wait"
+"""Values of the column `function` for rows that count only waits.
+
+They are for tasks that never started, and for the first wait of tasks that ran several times.
+"""
 
 
 class DeletedTask(Protocol):
@@ -30,6 +36,9 @@ class DeletedTask(Protocol):
     queue: str
     function: str | None
     waiting_since: float
+    received_at: float
+    first_claimed_at: float | None
+    longest_earlier_run: float | None
     claimed_at: float | None
     ended_at: float | None
     recipient: str | None
@@ -49,9 +58,12 @@ class DeletedRunRepository(Repository):
             if task.recipient is not None:
                 latest[DELIVERED_TO + task.recipient] = now
             if task.claimed_at is not None:
-                minute_at = task.claimed_at // MINUTE * MINUTE
-                wait_minutes = max(0, int(task.claimed_at // MINUTE - task.waiting_since // MINUTE))
-                runs[task.queue, task.function or "", minute_at, wait_minutes].append(ended_at - task.claimed_at)
+                run_seconds = max(ended_at - task.claimed_at, task.longest_earlier_run or 0.0)
+                runs[task.queue, task.function or "", *_wait(task.waiting_since, task.claimed_at)].append(run_seconds)
+            elif ended_at >= task.waiting_since:
+                runs[task.queue, DROPPED, *_wait(task.waiting_since, ended_at)].append(0.0)
+            if task.first_claimed_at is not None and task.waiting_since > task.received_at:
+                runs[task.queue, FIRST_WAIT, *_wait(task.received_at, task.first_claimed_at)].append(0.0)
         for subject in sorted(latest):
             self._advance_timestamp(subject, latest[subject])
         table = self.tables.deleted_runs
@@ -115,6 +127,7 @@ class DeletedRunRepository(Repository):
             ),
             sa.func.max(table.c.longest_seconds).label("longest_seconds"),
         )
+        rows = rows.where(table.c.function.not_in([DROPPED, FIRST_WAIT]))
         return self.execute(rows.where(table.c.queue.in_(queues), table.c.minute_at >= since).group_by(*key)).all()
 
     def waits(self, queue: str, since: float) -> Sequence[Any]:
@@ -123,6 +136,11 @@ class DeletedRunRepository(Repository):
         Each row has `minute_at`, `wait_minutes` and `run_count`.
         """
         table = self.tables.deleted_runs
-        key = (table.c.minute_at, table.c.wait_minutes)
+        key = (table.c.minute_at, table.c.wait_minutes, table.c.function)
         rows = sa.select(*key, sa.func.sum(table.c.run_count).label("run_count"))
         return self.execute(rows.where(table.c.queue == queue, table.c.minute_at >= since).group_by(*key)).all()
+
+
+def _wait(began_at: float, ended_at: float) -> tuple[float, int]:
+    """Return the start of the minute in which a wait ended, and the wait's length in minutes."""
+    return ended_at // MINUTE * MINUTE, max(0, int(ended_at // MINUTE - began_at // MINUTE))

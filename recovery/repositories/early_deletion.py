@@ -18,6 +18,7 @@ from recovery.model import states
 from recovery.model.inputs.messages import NewMessage
 from recovery.model.messages import QUESTION_ATTEMPTS
 from recovery.repositories.base import Repository, among_parameter, is_among
+from recovery.repositories.entries import first_claimed_at, longest_earlier_run
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
 from recovery.repositories.tasks.put_off import waiting_since
@@ -44,6 +45,8 @@ class EarlyDeletionRow(NumberedRow):
     state: str
     received_at: float
     waiting_since: float
+    first_claimed_at: float | None
+    longest_earlier_run: float | None
     claimed_at: float | None
     ended_at: float | None
     fence: int
@@ -307,6 +310,8 @@ def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa
         function_name(tables),
         sa.exists().where(tables.costs.c.root == tasks.c.number).label("has_costs"),
         sa.exists().where(journal.c.number == tasks.c.number, journal.c.kind == WARNING).label("has_warning"),
+        first_claimed_at(tables).label("first_claimed_at"),
+        longest_earlier_run(tables).label("longest_earlier_run"),
         waiting_since(tables).label("waiting_since"),
         *inbox.c["parent", "root"],
         outbox.c.recipient,

@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 import sqlalchemy as sa
 
 from recovery.model import states
-from recovery.repositories.base import Repository
+from recovery.repositories.base import Repository, first_by
 from recovery.repositories.rows import LeaseRow, NumberedRow, StoredTaskRow, TaskRow
 from recovery.storage.clock import NOW_ONCE
+from recovery.storage.schema import Tables
 
 TASK: Final = "task"
 REPLY: Final = "reply"
@@ -218,3 +219,23 @@ class JournalEntryRepository(Repository):
         order = (journal.c.claimed_at, journal.c.fence, journal.c.subject)
         attempts = sa.select(journal).where(journal.c.number == number).order_by(*order)
         return self.fetch(TimedEntryRow, attempts)
+
+
+def first_claimed_at(tables: Tables) -> sa.ScalarSelect[Any]:
+    """Build a subquery that reads the time of a task's first claim from the journal.
+
+    It is NULL if the first run is still going or ended the task, because such a run has no journal entry.
+    """
+    journal = tables.journal
+    runs = sa.select(journal.c.claimed_at).where(journal.c.number == tables.tasks.c.number, journal.c.subject == TASK)
+    return first_by(runs.correlate(tables.tasks), journal.c.fence).scalar_subquery()
+
+
+def longest_earlier_run(tables: Tables) -> sa.ScalarSelect[Any]:
+    """Build a subquery for the longest time that a workflow has run before one of its waits, in seconds."""
+    journal = tables.journal
+    is_wait = (journal.c.kind == Kind.SUSPENDED.value) | (journal.c.kind == Kind.SLEPT.value)
+    longest = sa.select(sa.func.max(journal.c.ended_at - journal.c.claimed_at))
+    return longest.where(
+        journal.c.number == tables.tasks.c.number, journal.c.subject == TASK, is_wait
+    ).scalar_subquery()

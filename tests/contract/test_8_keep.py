@@ -325,3 +325,31 @@ def test_8_22_one_batch_on_a_level_load_is_no_growth(queue, clock, second):
             queue.purge()
         clock.advance(5)
         assert not queue.overview().attention
+
+
+def test_8_22_keep_on_other_tasks_does_not_hide_the_backlog_of_a_key(queue, clock):
+    queue.send_all([Message("default", {}, key="acme", expires_in=3_600) for _ in range(200)])
+    for _ in range(8):
+        queue.send_all([Message("default", {}, **SHORT) for _ in range(20)])
+        finish_all(queue)
+        clock.advance(30)
+        queue.purge()
+    queue.note_worker("w")
+    (concern,) = queue.overview().attention
+    assert "for the key 'acme' will expire" in concern.sentence
+
+
+def test_8_22_a_deleted_workflow_counts_with_its_longest_run(queue, clock, stored_after):
+    def video(_payload, task):
+        task.once(clock.advance, 75)
+        task.sleep(1)
+
+    queue.send_all([Message("default", {}, **SHORT) for _ in range(6)])
+    for _ in range(2):
+        run_claimable(queue, video)
+        clock.advance(2)
+    assert not stored_after(200)
+    queue.send("default", {}, **SHORT)
+    queue.claim("w")
+    clock.advance(70)
+    assert not queue.overview().attention
