@@ -143,3 +143,21 @@ def test_9_23_a_process_with_one_slot_keeps_three_connections(command, database_
             assert queue.wait(queue.send("default", {"recovery:function": "confirm"}).task_id, 60).state == "done"
         count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'shop' AND datname = current_database()"
         wait_for(lambda: admin.execute(count).fetchone() == (3,))
+
+
+def test_9_12_only_an_idle_worker_whose_task_succeeded_gets_the_first_chance(open_queue):
+    queue = open_queue(principal="shop")
+    queue.note_worker("rival", ["default"])
+    delays = []
+
+    def handle(payload):
+        delays.append(worker.execution_state.wake_delay.longest_seconds())
+        return 1 / payload["divisor"]
+
+    for divisor in (1, 0):
+        queue.send("default", {"divisor": divisor}, max_attempts=1)
+        worker = Worker(queue, handle)
+        worker.execution_state.wake_delay.rivals = 1
+        worker.run(drain=True)
+        delays.append(worker.execution_state.wake_delay.longest_seconds())
+    assert list(map(bool, delays)) == [True, False, True, True]

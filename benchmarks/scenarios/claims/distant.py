@@ -61,7 +61,7 @@ def run(database: Database, sizes: Sizes) -> Iterator[Point]:
 
 def judged_count(points: Sequence[Point]) -> int:
     """Return the number of workers that the verdict is about: the largest, or the second if only that was fair."""
-    largest_counts = sorted({point["workers"] for point in points}, reverse=True)[:2]
+    largest_counts = sorted({int(point["workers"]) for point in points}, reverse=True)[:2]
     return next((count for count in largest_counts if is_fair(points, count)), largest_counts[0])
 
 
