@@ -512,6 +512,22 @@ def test_15_16_a_follow_up_waits_for_the_check_of_a_cancelled_one(shop):
     assert shop.queue.task(corrected).result["changed_files"] == ["corrected"]
 
 
+@on_sqlite
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "words"),
+    [
+        ("pwd > fixture", "fixture has the worktree's absolute path"),
+        ("ln -s ~/shop/library node_modules", "node_modules is a link into your own checkout"),
+        ("mkdir node_modules; ln -s ~/shop/library node_modules", "node_modules/library is a link"),
+        ("git init -q web; git -C web commit -qm Web --allow-empty", "the commit lacks their files: web"),
+    ],
+    ids=["path", "committed-link", "inner-link", "clone"],
+)
+def test_15_18_the_log_says_what_a_fresh_clone_would_lack(shop, script, words):
+    assert words in shop.queue.logs(shop.task(script, check="false").task_id).output
+
+
 def random_turn(rng, names):
     """Return a script that writes each name into a file of that name. The check needs some of these files."""
     lines = []

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path, PurePath
@@ -47,7 +46,8 @@ class ImportWatch:
         if not self._files or "PYTHONPATH" in command or git_succeeds(self._checkout.folder, *search):
             return {}
         self._observer.parent.mkdir()
-        shutil.copyfile(OBSERVER, self._observer)
+        # As ordinary statements, the observer would count towards the project's test coverage.
+        self._observer.write_text(f"exec({OBSERVER.read_text()!a})  # pragma: no cover\n")
         return {"PYTHONPATH": os.pathsep.join(filter(None, [str(self._observer.parent), os.environ.get("PYTHONPATH")]))}
 
     def warning(self) -> str | None:

@@ -22,7 +22,7 @@ from recovery.storage.disk import remove_folder
 from recovery.storage.log import warn_once
 from recovery.storage.settings import data_folder, make_data_folder
 
-BUILD_RECORDS: Final = ("node_modules/.cache", "*.tsbuildinfo")
+BUILD_RECORDS: Final = ("node_modules/.cache", "node_modules/.pnpm-workspace-state*", "*.tsbuildinfo")
 """Build caches that are not copied into the checkout.
 
 They would make a build tool treat its output as up to date, although the output is missing from the checkout.
@@ -84,17 +84,14 @@ class Checkout:
         (git_folder / "gitdir").write_bytes(os.fsencode(self.folder / ".git"))
         (self.folder / ".git").write_bytes(b"gitdir: " + os.fsencode(git_folder))
         git(self.folder, "reset", "--quiet", "--hard", "--no-recurse-submodules")
-        for path in self._fill(Path()):
-            if path.is_symlink() and Path(os.path.realpath(path)).is_relative_to(repository.resolve()):
-                warn_of_check(LINK_WARNING.format(link=one_line(str(path.relative_to(self.worktree)))))
+        self._fill(Path())
+        if (link := _link_into(repository.resolve(), self.folder)) is not None:
+            warn_of_check(LINK_WARNING.format(link=one_line(str(link))))
         if git(self.folder, "config", "--type=bool", "--default=false", "core.sparseCheckout") == "true":
             warn_of_check(SPARSE_WARNING)
 
-    def _fill(self, repository: Path) -> list[Path]:
-        """Copy submodules and dependencies, such as `node_modules`, from the agent's worktree into this checkout.
-
-        Return the source paths of the dependencies.
-        """
+    def _fill(self, repository: Path) -> None:
+        """Add a repository's submodules and git-ignored dependencies to the checkout, from the agent's worktree."""
         # `repository` is a path relative to the worktree's root.
         source = self.worktree / repository
         target = self.folder / repository
@@ -109,7 +106,6 @@ class Checkout:
             self._copy(path)
         for parent in missing_parents:  # Git may list the contents of a `.venv`, and not the folder itself.
             shutil.copystat(parent, self._target_of(parent))
-        return paths
 
     def _target_of(self, source: Path) -> Path:
         return self.folder / source.relative_to(self.worktree)
@@ -149,6 +145,20 @@ def warn_of_check(warning: str) -> None:
     """Write a warning about the `--check` command to the task's log, and once to the worker's log."""
     warn_once(one_line(warning))
     handlers.log(f"[check] Warning: {warning}")
+
+
+def _link_into(repository: Path, checkout: Path) -> Path | None:
+    """Find a link from the checkout to a folder in the user's own working copy, and return its relative path."""
+    for parent, folders, _ in os.walk(checkout):
+        for link in filter(Path.is_symlink, (Path(parent, name) for name in folders)):
+            if link.resolve().is_relative_to(repository) and not link.resolve().is_relative_to(checkout):
+                return link.relative_to(checkout)
+    return None
+
+
+def nested_clones(top: Path) -> list[str]:
+    """Return the nested repositories that are not submodules. A commit has none of their files."""
+    return sorted(gitlinks(top).keys() - _submodules(top).keys())
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:

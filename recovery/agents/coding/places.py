@@ -44,6 +44,7 @@ NO_CHANGES: Final = "no changes"
 class Changes(NamedTuple):
     """The commit that contains a task's work, and the files that changed since the task's starting commit."""
 
+    first_commit: str
     commit: str
     files: list[str]
 
@@ -261,7 +262,12 @@ class Worktree:
             git(self.folder, "commit", *options, "--message", message)
         commit = self.head()
         options = ("-r", "-z", "--name-only", "--ignore-submodules=none")
-        return Changes(commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
+        return Changes(first_commit, commit, git_records(self.folder, "diff-tree", *options, first_commit, commit))
+
+    def files_with_own_path(self, changes: Changes) -> list[str]:
+        """Return the files and links into which the agent has written this worktree's absolute path."""
+        search = ("diff-tree", "-r", "-z", "--name-only", f"-S{self.folder.resolve()}")
+        return git_records(self.folder, *search, changes.first_commit, changes.commit)
 
     def _unsaved_paths(self) -> list[str]:
         """Return the first few paths whose contents would be lost if the worktree were deleted."""
