@@ -114,7 +114,7 @@ def test_15_11_the_thread_is_resumed_after_a_kill(queue, tmp_path, quirk, thread
     assert (task.result, len({first["threadId"], second["threadId"]})) == ({"answer": "fine"}, threads)
     resumed = {"threadId": first["threadId"], "approvalsReviewer": "user", "cwd": str(tmp_path)}
     assert heard(tmp_path, "thread/resume") == [resumed | {"model": "usual", "sandbox": "read-only"}]
-    assert ("You have begun with this task before" in second["input"][0]["text"]) == (threads == 1)
+    assert "You have begun with this task before" in second["input"][0]["text"]
 
 
 @pytest.mark.parametrize(("quirk", "threads"), [("", 1), slow("stubborn", 2)])
