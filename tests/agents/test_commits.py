@@ -331,7 +331,7 @@ def test_15_20_the_agent_gets_a_turn_if_its_dependencies_were_lost(shop):
     shutil.rmtree(shop.read("place"))
     shop.work(check="test -e node_modules/a")
     assert shop.queue.task(task.task_id).state == "done"
-    assert "deleted all ignored files" in shop.read("prompt")
+    assert "all ignored files have been deleted" in shop.read("prompt")
 
 
 def test_15_23_the_next_agent_is_told_that_nothing_has_changed(shop):

@@ -270,7 +270,7 @@ def test_14_2_one_of_several_signatures_is_enough(api, queue):
 def test_14_7_a_refusal_during_an_outage_is_recorded_afterwards(api, queue):
     hook = github(queue)
     post(api, hook, {}, "stored")
-    with mock.patch.object(api.queue._runner, "_once", side_effect=Unavailable):
+    with mock.patch.object(api.queue._runner, "_run_once", side_effect=Unavailable):
         assert post(api, hook, PULL, "forged", **{"X-Hub-Signature-256": "no"})[0] == 503
         assert (post(api, hook, {}, "stored")[0], post(api, hook, PULL, "lost")[0]) == (503, 503)
     wait_for(lambda: refused(queue))

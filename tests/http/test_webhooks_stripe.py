@@ -84,7 +84,7 @@ def test_14_18_a_refusal_is_recorded_under_the_id_in_the_body(api, queue):
 def test_14_18_a_refusal_during_an_outage_has_its_id(api, queue):
     hook = stripe(queue)
     post(api, hook, PAID)
-    with mock.patch.object(api.queue._runner, "_once", side_effect=Unavailable):
+    with mock.patch.object(api.queue._runner, "_run_once", side_effect=Unavailable):
         assert post(api, hook, {"id": "lost"})[0] == 503
     wait_for(lambda: refused(queue))
     assert refused(queue) == ["lost"]
