@@ -33,6 +33,7 @@ from recovery.model.durations import ago
 from recovery.model.encoding.display import one_line
 from recovery.model.encoding.parsing import parsed_json
 from recovery.model.inputs.costs import dollars
+from recovery.model.inputs.messages import listed_message
 from recovery.model.intervals import checked_times, stored_times
 from recovery.model.messages import DEFAULT_QUEUE, SENDER
 from recovery.model.schedules import MISSED, ONCE, OVERLAP, checked_schedule
@@ -154,6 +155,8 @@ class ScheduleOptions(Options):
             keep=self.keep,
         )
         settings = without_none(principal=checked_text(self.principal, "--as"), attempts_max=self.attempts_max)
+        # Check the message first, so that a mistake in the times does not hide one in the message.
+        listed_message(message, "message", Settings(**settings))
         times = checked_times(self.cron, self.every, self.zone)
         checked_schedule(self.name, times, message, self.missed, self.overlap, Settings(**settings))
         return message, settings
