@@ -333,7 +333,7 @@ class TaskFunction(Generic[C, P, R]):
         if isinstance(reader, _RejectingReader):
             raise Misconfigured(reader.reason)
         try:
-            plain, losses = plain_argument(value, reader, name, self.name, keeps_keys=self._passes_mismatches)
+            plain, losses = plain_argument(value, reader, name, self.name, passes_mismatches=self._passes_mismatches)
         except InvalidEnvelope:
             if not (self._passes_mismatches and can_send_unconverted(value, reader, name)):
                 raise

@@ -22,6 +22,7 @@ from recovery.repositories.entries import first_claimed_at, longest_earlier_run
 from recovery.repositories.rows import NumberedRow
 from recovery.repositories.tasks.lists import function_name
 from recovery.repositories.tasks.put_off import waiting_since
+from recovery.storage.backends.sql import is_same
 from recovery.storage.clock import NOW, NOW_ONCE
 from recovery.storage.schema import WARNING, Tables
 from recovery.storage.settings import RETENTION_SECONDS_MIN
@@ -318,7 +319,9 @@ def _select_tasks(tables: Tables, column: sa.Column[int], *, is_one: bool) -> sa
         outbox.c.state.label("reply_state"),
         *deletions.c["has_own_id", "is_replaced"],
     )
-    rows = rows.join_from(tasks, inbox, inbox.c.number == tasks.c.number)
-    rows = rows.outerjoin(outbox, outbox.c.number == tasks.c.number)
-    rows = rows.outerjoin(deletions, deletions.c.number == tasks.c.number)
+    # `keep` can leave the tables almost empty, and PostgreSQL would then plan a scan for each task.
+    other = tasks if column.table is inbox else inbox
+    rows = rows.join_from(tasks, inbox, is_same(other.c.number, column.table.c.number))
+    rows = rows.outerjoin(outbox, is_same(outbox.c.number, tasks.c.number))
+    rows = rows.outerjoin(deletions, is_same(deletions.c.number, tasks.c.number))
     return rows.where(is_among(column, "numbers", is_one=is_one), column.is_not(None))

@@ -333,6 +333,19 @@ def test_4_35_an_enum_or_bytes_are_carried_as_their_text(value):
     assert App(carry=[region]).task(name="store")(lambda: None).message().carried == {"region": "eu"}
 
 
+@pytest.mark.parametrize("mode", ["raise", "warn"])
+def test_4_36_an_accepted_argument_arrives_the_same_in_both_modes(queue, mode):
+    app = App(check_arguments=mode)
+
+    @app.task
+    def double(cents: Sequence[int]):
+        return 2 * cents[0]
+
+    task_id = queue.send(double.message([Decimal(250)])).task_id
+    run_claimable(queue, app)
+    assert queue.task(task_id).result == 500
+
+
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):
     app = App(defaults={"keep": "1h"})
     app.task(name="clean_up", every="90s")(lambda: None)

@@ -21,7 +21,7 @@ from recovery.model.validation import JSON_BYTES_MAX, JSON_DEPTH_MAX, JSON_VALUE
 
 
 def plain_argument(
-    value: Any, reader: Reader, name: str, function_name: str, *, keeps_keys: bool
+    value: Any, reader: Reader, name: str, function_name: str, *, passes_mismatches: bool
 ) -> tuple[Any, list[Change]]:
     """Return an argument as a JSON value, with a list of minor losses to warn about, such as a dropped time zone.
 
@@ -34,14 +34,15 @@ def plain_argument(
         raise _unserializable_error(value, name, subject, refusal)
     try:
         arriving = reader.read(plain)
-        if keeps_keys:  # The worker restores the undeclared keys of a TypedDict.
+        if passes_mismatches:  # The worker restores the undeclared keys of a TypedDict.
             restore_dropped_keys(plain, arriving)
         changed = list(changes(value, arriving))
     except MismatchError as mismatch:
         problem = _mismatch_problem(value, reader.annotation, name, mismatch)
     else:
         if (difference := next((change for change in changed if change.loss is None), None)) is None:
-            return plain, changed
+            # In this mode the worker leaves plain JSON alone, so a Decimal for an `int` must not travel as text.
+            return (arriving if passes_mismatches and is_plain_json(arriving) else plain), changed
         problem = _difference_problem(difference, reader.annotation, name)
     raise InvalidEnvelope(f"{subject} {problem}.", field=name)
 
