@@ -57,7 +57,7 @@ Sleep = Callable[[float], object]
 
 def purge(transactions: Transactions, settings: Settings, report: Callable[[int], object]) -> int:
     """Delete old tasks, receipts and workers. Return how many tasks were deleted."""
-    deleted = purge_tasks(transactions, settings, report)
+    deleted = purge_tasks(transactions, settings, report, sleep=time.sleep)
     purge_receipts_and_workers(transactions, settings)
     return deleted
 

@@ -139,8 +139,9 @@ def test_9_12_one_connection_listens_and_may_be_cut(queue, open_queue, database_
             for _ in range(3):
                 stack.enter_context(open_queue(clock=None).runtime.watch_tasks(["idle"], lambda: None))
             settle(queue)
-            wait_for(lambda: len(listeners()) == 1)  # A poll on a pooled connection can look like a listener.
-            (first,) = listeners()
+            readings = []  # A poll on a pooled connection can look like a listener, also just after the wait.
+            wait_for(lambda: readings.append(listeners()) or len(readings[-1]) == 1)
+            (first,) = readings[-1]
             claim_after(queue, cut_and_send)
             wait_for(lambda: set(listeners()) - {first})
             claim_after(queue, lambda: queue.send("mail", {}))

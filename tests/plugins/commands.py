@@ -43,10 +43,10 @@ async def with_claim(payload, claim):
     return [payload, claim.attempt]
 
 def raises(payload):
-    raise ValueError(payload["secret"])
+    raise ValueError(payload["card"])
 
 def permanent(payload):
-    raise Permanent(payload["secret"])
+    raise Permanent(payload["card"])
 
 def exits(payload):
     sys.exit(3)

@@ -72,7 +72,7 @@ def test_send_a_text_and_wait_for_the_answer(command):
 @on_sqlite
 def test_wait(command):
     """It prints the result, or says why there is none."""
-    command.send(line("good"), line("bad", payload={"secret": "x"}), line("open", queue="code"))
+    command.send(line("good"), line("bad", payload={"card": "x"}), line("open", queue="code"))
     for function in ("ok", "permanent"):
         command.work(function)
     good, bad, still_open = (command.run("wait", name, "--timeout", 0.1) for name in ("good", "bad", "open"))

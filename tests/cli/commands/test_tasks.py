@@ -10,7 +10,7 @@ from tests.plugins.commands import line, on_sqlite
 @on_sqlite
 def test_failed_tasks_run_again(command):
     """`list` shows what failed and why, `retry` runs it again, and then it is no longer listed as failed."""
-    first, second, third = command.send(*[line(name, max_attempts=1, payload={"secret": "x"}) for name in "abc"])
+    first, second, third = command.send(*[line(name, max_attempts=1, payload={"card": "x"}) for name in "abc"])
     command.run("work", "--handler", "work_of:raises", "--drain")
     _, *rows = command.run("list", "--state", "failed").out.splitlines()
     assert [row.split()[0] for row in rows] == [third[:12], second[:12], first[:12]]

@@ -48,7 +48,7 @@ def test_a_handler_returns_the_result(command):
 )
 def test_a_handler_that_fails(command, function, state, printed, kept):
     """The worker says where it failed. The text of the exception may be secret: only the database has it."""
-    (task,) = command.send(line("a", payload={"secret": SECRET}))
+    (task,) = command.send(line("a", payload={"card": SECRET}))
     ran = command.work(function)
     assert ran.code == 0
     assert ran.out.startswith(f"{state:<7}  'a'  attempt 1: {printed}")
@@ -63,7 +63,7 @@ def test_a_handler_that_fails(command, function, state, printed, kept):
 @on_sqlite
 def test_drain(command):
     """It goes on after a failure, and then exits with 1."""
-    command.send(line("a", max_attempts=1, payload={"secret": SECRET}), line("b", queue="other"))
+    command.send(line("a", max_attempts=1, payload={"card": SECRET}), line("b", queue="other"))
     ran = command.run("work", "--handler", "work_of:raises", "--drain")
     assert (ran.code, [text.split()[0] for text in ran.out.splitlines()]) == (1, ["failed", "See:"])
     assert command.run("work", "--handler", "work_of:ok", "--queue", "other", "--drain").code == 0
