@@ -337,7 +337,9 @@ class ReplyRepository(Repository):
             last = sa.select(self.tables.inbox.c.number).where(self.tables.inbox.c.task_id == after.task_id)
             tasks = self.tables.tasks.alias("last")
             ended_at = sa.select(tasks.c.ended_at).where(tasks.c.number == last.scalar_subquery())
-            rows = rows.where(sa.tuple_(*order) > sa.tuple_(ended_at.scalar_subquery(), last.scalar_subquery()))
+            # If that reply has been deleted, go on from its time.
+            last_at = sa.func.coalesce(ended_at.scalar_subquery(), after.created_at)
+            rows = rows.where(sa.tuple_(*order) > sa.tuple_(last_at, sa.func.coalesce(last.scalar_subquery(), 0)))
         return [self.as_reply(row) for row in self.fetch(StoredReplyRow, rows.order_by(*order).limit(limit))]
 
     def stored(self, number: int) -> StoredReplyRow | None:

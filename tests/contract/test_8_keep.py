@@ -353,3 +353,14 @@ def test_8_22_a_deleted_workflow_counts_with_its_longest_run(queue, clock, store
     queue.claim("w")
     clock.advance(70)
     assert not queue.overview().attention
+
+
+def test_8_22_a_list_of_replies_goes_on_after_a_deleted_one(queue, clock, stored_after):
+    for _ in range(2):
+        task_id = queue.send("default", {}, keep="1m").task_id
+        finish_all(queue)
+        clock.advance(1)
+    (first,) = queue.replies(limit=1)
+    queue.settle(queue.claim_reply("d"), delivered=True)
+    assert stored_after(100) == {task_id}
+    assert [reply.task_id for reply in queue.replies(after=first)] == [task_id]

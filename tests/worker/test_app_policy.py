@@ -346,6 +346,15 @@ def test_4_36_an_accepted_argument_arrives_the_same_in_both_modes(queue, mode):
     assert queue.task(task_id).result == 500
 
 
+def test_4_36_records_under_numeric_keys_are_not_mixed_up():
+    @App(check_arguments="warn").task
+    def update(changes: dict[int, dict[str, int]]):
+        pass
+
+    message = update.message({9: {"price": 5, "stock": 2}, 10: {"price": 7}})
+    assert message.payload["changes"] == {"9": {"price": 5, "stock": 2}, "10": {"price": 7}}
+
+
 def test_13_12_an_interval_fires_at_its_multiples_since_the_epoch(queue, clock):
     app = App(defaults={"keep": "1h"})
     app.task(name="clean_up", every="90s")(lambda: None)

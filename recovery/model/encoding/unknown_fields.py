@@ -22,7 +22,8 @@ def dropped_fields(plain: Any, value: Any) -> Iterator[tuple[str, Any, Any]]:
     elif type(plain) is not dict:
         return
     elif isinstance(value, dict) and len(value) == len(plain):  # Its keys may have become numbers or dates.
-        pairs = list(zip(plain.values(), value.values(), strict=True)) if value.keys() != plain.keys() else []
+        items = (plain[key] for key in sorted(plain))  # `value` was parsed from JSON with sorted keys.
+        pairs = list(zip(items, value.values(), strict=True)) if value.keys() != plain.keys() else []
         pairs = pairs or [(item, value[key]) for key, item in plain.items()]
     elif isinstance(value, dict) or is_dataclass(value) or hasattr(value, "__pydantic_fields_set__"):
         members = value if isinstance(value, dict) else _attributes(value, plain)
