@@ -272,6 +272,10 @@ def test_15_21_a_fix_made_by_hand_is_kept(shop):
         (f"{WITH_SUBMODULE}; git -C library commit -q --allow-empty -m New; git submodule deinit -fq .", ["library"]),
         ("echo vendor >> .gitignore; mkdir -p vendor app/vendor; touch vendor/a app/vendor/b", ["app/vendor/b"]),
         ("touch library/new", ["library/new"]),
+        ("git init -q tool; touch tool/main.py", ["tool"]),
+        ("git update-index --skip-worktree README; echo new > README", ["README"]),
+        ("git update-index --skip-worktree README", None),
+        ("git worktree add -q --detach build; touch build/index.html", ["build"]),
         ("git init -q tool; git -C tool commit -q --allow-empty -m New", ["tool"]),
     ],
 )

@@ -15,7 +15,7 @@ from typing import Final
 from recovery import handlers
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
 from recovery.agents.coding.places import CHECKOUT_PREFIX, WORKTREES, locked
-from recovery.agents.coding.uncommitted import files_for_check
+from recovery.agents.coding.uncommitted import files_for_check, repositories_without_commit
 from recovery.handlers import Failed
 from recovery.model.encoding.display import one_line
 from recovery.storage.disk import remove_folder
@@ -158,7 +158,7 @@ def _link_into(repository: Path, checkout: Path) -> Path | None:
 
 def nested_clones(top: Path) -> list[str]:
     """Return the nested repositories that are not submodules. A commit has none of their files."""
-    return sorted(gitlinks(top).keys() - _submodules(top).keys())
+    return sorted(gitlinks(top).keys() - _submodules(top).keys()) + repositories_without_commit(top)
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
-from recovery.agents.coding.uncommitted import unpushed_submodules, unsaved_work
+from recovery.agents.coding.uncommitted import repositories_without_commit, unpushed_submodules, unsaved_work
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
 from recovery.handlers import Failed
@@ -254,7 +254,8 @@ class Worktree:
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
         self._remove_empty_clones()
         self._update_stale_submodules(first_commit, keeps_rollbacks=True)
-        git(self.folder, "add", "--all")
+        excluded = [f":(exclude,literal){name}" for name in repositories_without_commit(self.folder)]
+        git(self.folder, "add", "--all", "--", *excluded)
         if submodules := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
             git(self.folder, "update-index", "--", *submodules)
         if not git_succeeds(self.folder, "diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--"):

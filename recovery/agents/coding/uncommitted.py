@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path, PurePath
 from typing import Final
 
-from recovery.agents.coding.git import git, git_records, gitlinks
+from recovery.agents.coding.git import git, git_records, git_succeeds, gitlinks
 from recovery.handlers import Failed
 
 DEPENDENCIES: Final = (
@@ -95,6 +95,7 @@ def unsaved_work(top: Path) -> Iterator[Path]:
         return any(_is_disposable(folder, top) for folder in _lineage(path, top) if folder not in sources)
 
     yield from (top / record[3:] for record in _status(top))
+    yield from _hidden_changes(top)
     for ignored in _ignored(top):
         paths = _descend([ignored], is_leaf=is_disposable)
         work = (file for path in paths for file in (_changed_clones(path) if is_disposable(path) else [path]))
@@ -109,11 +110,27 @@ def unsaved_work(top: Path) -> Iterator[Path]:
             yield from nested.iterdir()
 
 
+def _hidden_changes(top: Path) -> Iterator[Path]:
+    """Yield the modified files that git overlooks, because they are marked skip-worktree or assume-unchanged."""
+    for record in git_records(top, "ls-files", "-v", "--stage", "-z"):
+        facts, name = record.split("\t", 1)
+        flag, _mode, stored, _stage = facts.split()
+        if flag in "Ssh" and (top / name).is_file() and git(top, "hash-object", "--", name) != stored:
+            yield top / name
+
+
+def repositories_without_commit(top: Path) -> list[str]:
+    """Return the nested repositories that have no commit yet. `git add` fails on them."""
+    nested = (record[3:] for record in _status(top) if record.endswith("/"))
+    return [name for name in nested if not git_succeeds(top / name, "rev-parse", "--verify", "HEAD")]
+
+
 def _changed_clones(folder: Path) -> Iterator[Path]:
     """Yield the git clones inside a folder that have unpushed commits or uncommitted changes."""
-    for parent, folders, _ in () if folder.is_symlink() else os.walk(folder):
-        if ".git" in folders:
-            folders.remove(".git")
+    for parent, folders, files in () if folder.is_symlink() else os.walk(folder):
+        # A worktree has a `.git` file. Some tools put an empty one into their caches.
+        if ".git" in folders or (".git" in files and git_succeeds(Path(parent), "rev-parse", "HEAD")):
+            folders[:] = set(folders) - {".git"}
             clone = Path(parent)
             try:
                 changed = (_lineage(clone / record[3:], clone) for record in _status(clone))
