@@ -43,7 +43,14 @@ def masked_start(text: str) -> str:
 
 def masked_error(error: str, secrets: Collection[str]) -> str:
     """Mask secrets in an error message, but leave its file and line alone, because failures are grouped by them."""
-    quoted = {form for secret in secrets for form in (secret, repr(secret)[1:-1]) if form in error}
+    forms = {form for secret in secrets for form in (secret, repr(secret)[1:-1])}
+    quoted = {form for form in forms if form in error}
+    # If a long message was truncated, it may end with the beginning of a secret.
+    for message in (error, error.rpartition(" (at ")[0]):
+        for form in forms:
+            start = message.find(form[:SECRET_CHARACTERS_MIN], -len(form))
+            if start >= 0 and form.startswith(message[start:]):
+                quoted.add(message[start:])
     pattern = "|".join([ERROR_PLACE, *map(re.escape, sorted(quoted, key=len, reverse=True))])
     return re.sub(pattern, lambda match: match["place"] or MASK, error)
 

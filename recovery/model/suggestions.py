@@ -41,9 +41,9 @@ def suggested_url() -> str | None:
     return _database[-1].get("url")
 
 
-def suggested_app() -> str | None:
-    """Return the `--app` value that is currently added to suggested commands, if any."""
-    return _database[-1].get("app")
+def is_app_known() -> bool:
+    """Return whether suggested commands use an App, which `--app` or RECOVERY_APP names."""
+    return "app" in _database[-1]
 
 
 def for_this_database(sentence: str) -> str:

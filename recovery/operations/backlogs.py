@@ -14,7 +14,7 @@ from recovery.model.durations import ago
 from recovery.model.messages import QueueStatus, WorkerStatus
 from recovery.model.overview import Concern
 from recovery.model.queue_limits import Pace
-from recovery.model.suggestions import suggested, suggested_app
+from recovery.model.suggestions import is_app_known, suggested
 from recovery.model.workload import busy_text, slots_of
 from recovery.operations.growth import MINUTE_STEPS, STEP_SECONDS, History
 from recovery.operations.sampling import Sample, complete_sample, is_work
@@ -317,10 +317,10 @@ class Backlogs(Repository):
         tasks = self.tables.tasks
         waiting = sa.select(function_name(self.tables)).where(in_state(tasks, states.PENDING), tasks.c.queue == queue)
         first = first_by(waiting, tasks.c.priority.desc(), tasks.c.available_at)
-        # Use `--app` if an app is known or the next task names a function, and `--handler` otherwise.
-        code = {"app": suggested_app() or "MODULE:APP"}
-        if not (suggested_app() or self.execute(first).scalar()):
-            code = {"handler": "MODULE:FUNCTION"}
+        code = {}
+        if not is_app_known():
+            names_function = self.execute(first).scalar()
+            code = {"app": "MODULE:APP"} if names_function else {"handler": "MODULE:FUNCTION"}
         return suggested("work", queue=queue, slots=None if slots is None else str(slots), **code)
 
 

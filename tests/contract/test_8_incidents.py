@@ -5,6 +5,7 @@ import shlex
 import time
 
 import pytest
+import sqlalchemy as sa
 from typer.testing import CliRunner
 
 from recovery import (
@@ -807,3 +808,24 @@ def test_8_14_successes_before_an_outage_do_not_excuse_its_slow_failures(queue, 
         clock.advance(10)
         queue.fail(queue.claim("w"), REFUSED, delay=100)
     assert concerns(queue)["retrying"].count == 5
+
+
+@pytest.mark.parametrize("error", [ValueError, Failed])
+def test_8_21_a_secret_is_masked_where_a_long_error_is_cut(queue, error):
+    def log_in(payload):
+        raise error("." * 1_900 + payload["token"])
+
+    ack = queue.send("default", {"token": "hunter2" + "x" * 300}, max_attempts=1)
+    run_claimable(queue, log_in)
+    assert "...***" in queue.task(ack.task_id).reason
+
+
+def test_8_6_a_full_pool_and_a_failed_connection_are_named(queue, tmp_path):
+    small = sa.create_engine(f"sqlite:///{tmp_path}/shop.db", pool_size=1, max_overflow=0, pool_timeout=0.01)
+    absent = sa.create_engine(f"postgresql+psycopg:///shop?host={tmp_path}")
+    with small.connect():
+        for engine, expected in ((small, "no free connection in the pool"), (absent, "connection failed")):
+            (ack,) = send(queue, 1, None, max_attempts=1)
+            run_claimable(queue, lambda _, engine=engine: engine.connect())
+            assert expected in queue.task(ack.task_id).reason
+    small.dispose()

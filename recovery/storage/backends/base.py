@@ -390,6 +390,8 @@ def safe_details(error: BaseException) -> str:
 
     The error's message is omitted, because it may contain row data.
     """
+    if isinstance(error, PoolTimeout):
+        return "from a database (no free connection in the pool)"
     driver: Any = original(error)
     if type(driver.__cause__).__module__.startswith("asyncpg"):
         driver = driver.__cause__
@@ -399,7 +401,10 @@ def safe_details(error: BaseException) -> str:
     if hasattr(driver, "sqlite_errorname") and (failed := SQLITE_CONSTRAINT.fullmatch(str(driver))):
         constraint = failed[1]
     kind = None if driver is error else type(driver).__name__
-    details = ", ".join(filter(None, (kind, _code_of(driver), constraint and f"constraint {constraint}")))
+    code = _code_of(driver)
+    if code is None and hasattr(driver, "diag") and type(driver).__name__ == "OperationalError":
+        code = "connection failed"  # An answer from PostgreSQL would have a SQLSTATE.
+    details = ", ".join(filter(None, (kind, code, constraint and f"constraint {constraint}")))
     return f"from a database ({details})" if details else "from a database"
 
 
