@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from ctypes import c_double
 from functools import partial
 from typing import Final
 
@@ -51,7 +52,12 @@ class Chores:
         self._clock = queue.settings.clock
         self._declared = DeclaredSchedules(queue, functions)
         self._fire_at = math.inf if queue.runtime.is_service else -math.inf
-        self.sweep_at = self._now() + SWEEP_SECONDS
+        self._sweep_at = c_double(self._now() + SWEEP_SECONDS)
+
+    def share_timer(self, sweep_at: c_double) -> None:
+        """Keep the time of the next sweep in shared memory, so that restarting the process does not delay it."""
+        sweep_at.value = min(sweep_at.value, self._sweep_at.value)
+        self._sweep_at = sweep_at
 
     def fire_if_due(self) -> None:
         """Send the tasks of all schedules that are due."""
@@ -94,12 +100,12 @@ class Chores:
     @untraced()
     def _repeat(self, has_ended: threading.Event) -> None:
         self._sweep_if_due(has_ended)  # The previous process may have exited before its sweep was due.
-        while not has_ended.wait(min(self._fire_at, self.sweep_at) - self._now() + MARGIN_SECONDS):
+        while not has_ended.wait(min(self._fire_at, self._sweep_at.value) - self._now() + MARGIN_SECONDS):
             self.fire_if_due()
             self._sweep_if_due(has_ended)
 
     def _sweep_if_due(self, has_ended: threading.Event) -> None:
-        if self._now() < self.sweep_at:
+        if self._now() < self._sweep_at.value:
             return
         try:
             self._queue.runtime.sweep()
@@ -107,7 +113,7 @@ class Chores:
             pass
         except RecoveryError as error:
             logger.warning("The sweep has failed (retrying in a minute): %s", error)
-        self.sweep_at = self._now() + SWEEP_SECONDS
+        self._sweep_at.value = self._now() + SWEEP_SECONDS
         sleep = partial(self._sleep_and_fire, has_ended)
         with suppress(_Stopped):
             if self.purges or self.deletes_early:

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from ctypes import c_double, sizeof
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -129,6 +130,7 @@ class WorkerPool:
         # A worker process calls `load_app(is_first)` before `open_queue`, because the App may specify the database.
         self._load_app = load_app
         self._handovers = [Note(HANDOVER_BYTES) for _ in range(config.concurrency if config.max_tasks else 0)]
+        self._sweep_times = [_shared_time(math.inf) for _ in range(config.concurrency)]
         self._make_handler = make_handler
         self._make_reporter = make_reporter
         self._owner = config.owner or f"{socket.gethostname()[:64]}-{os.getpid()}"
@@ -188,6 +190,7 @@ class WorkerPool:
                 self._pipe.announce(worker.slots)
             if config.reload:
                 threading.Thread(target=_retire_on_change, args=[worker, reporter], daemon=True).start()
+            worker.chores.share_timer(self._sweep_times[number - 1])
             worker.chores.purges = config.purges and number == 1 and self._needs_app()
             worker.chores.deletes_early = number == 1 and not config.purges
             worker.on_stuck = partial(_kill_process, worker)
@@ -301,6 +304,13 @@ class WorkerPool:
         reporter.attempts_ended(outcomes)
 
 
+def _shared_time(monotonic_time: float) -> c_double:
+    """Store a time in memory that is shared with the processes that are forked later."""
+    shared = c_double.from_buffer(mmap.mmap(-1, sizeof(c_double)))
+    shared.value = monotonic_time
+    return shared
+
+
 def _refuse_greenlets() -> None:
     if is_patched("threading"):
         raise Misconfigured(
@@ -310,14 +320,14 @@ def _refuse_greenlets() -> None:
 
 @contextmanager
 def _handing_over(worker: Worker, note: Note) -> Iterator[None]:
-    """Preserve a worker's pauses and maintenance timer when its process is replaced after `max_tasks` tasks."""
+    """Preserve a worker's pauses when its process is replaced after `max_tasks` tasks."""
     healths = {name: health for slots in worker.slots for name, health in slots.healths().items()}
     if data := note.take():
-        earlier, worker.chores.sweep_at = pickle.loads(data)
+        earlier = pickle.loads(data)
         for name in healths.keys() & earlier.keys():
             vars(healths[name]).update(vars(earlier[name]), running=0)
     yield
-    data = pickle.dumps((healths, worker.chores.sweep_at))
+    data = pickle.dumps(healths)
     if worker.execution_state.tasks_left <= 0 and len(data) <= HANDOVER_BYTES:
         note.write(data)
 
@@ -366,7 +376,7 @@ def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool]
 
     Once an hour, it also deletes old records of workers and of received replies.
     """
-    receipts_at = memoryview(mmap.mmap(-1, 8)).cast("d")  # Shared memory, since each run is a new process.
+    receipts_at = _shared_time(0.0)  # Each run is a new process.
 
     @untraced()
     def purge(_: Note) -> int:
@@ -377,8 +387,8 @@ def purge_job(open_queue: Callable[[], Queue], *, is_skipped: Callable[[], bool]
                 return 0
             transactions = database_runtime(queue).transactions
             maintenance.purge_tasks(transactions, queue.settings, lambda _: None, yields=True)
-            if time.monotonic() >= receipts_at[0]:
-                receipts_at[0] = time.monotonic() + RECEIPTS_SECONDS
+            if time.monotonic() >= receipts_at.value:
+                receipts_at.value = time.monotonic() + RECEIPTS_SECONDS
                 maintenance.purge_receipts_and_workers(transactions, queue.settings)
         return 0
 
