@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Self
 
 from recovery import handlers
@@ -30,8 +31,18 @@ from recovery.storage.log import warn_once
 from recovery.worker import endings
 from recovery.worker.chores import Chores
 from recovery.worker.deadlines import check_deadlines, check_keep
-from recovery.worker.execution.attempt import INTERRUPT, Attempt, Ending, Interruption, Outcome, Stuck
+from recovery.worker.execution.attempt import (
+    HOOKS_SECONDS,
+    HOOKS_TIMEOUT,
+    INTERRUPT,
+    Attempt,
+    Ending,
+    Interruption,
+    Outcome,
+    Stuck,
+)
 from recovery.worker.execution.completer import store_endings
+from recovery.worker.execution.failures import Failure, with_message
 from recovery.worker.execution.gate import check_guards, guarded
 from recovery.worker.execution.heartbeat import Heartbeat
 from recovery.worker.execution.runner import Runner, call_hooks, on_interrupt, run_to_end
@@ -39,7 +50,7 @@ from recovery.worker.execution.scheduler import Scheduler
 from recovery.worker.execution.sessions import check_sessions, with_sessions
 from recovery.worker.execution.slots import FAILURES_MAX, Slots
 from recovery.worker.execution.state import Observers, WorkerState
-from recovery.worker.loop import handling_stop_signals, logger
+from recovery.worker.loop import background_thread, handling_stop_signals, logger
 from recovery.worker.pool.ledger import Ledger
 
 NOTE_SECONDS: Final = 60.0
@@ -287,13 +298,20 @@ class Worker(FormerWorkerMethods):
 
 def call_failure_hooks(worker: Worker, failures: Sequence[tuple[Exception, Claim]]) -> None:
     """Call the App's `on_failure` hooks for attempts that failed because their worker process died."""
-    with _own_event_loop() as loop:
+    with _own_event_loop() as loop, _interruptible():
         runner = Runner(loop, worker.queue, worker.app, is_inline=True, ledger=None, on_end=bool)
-        if runner.failures is not None:
-            for error, claim in failures:
-                runner.failures.add_without_attempt(error, claim)
-            runner.report_late_failures(worker.execution_state.callee_of)
+        for error, claim in failures:
+            failure = Failure(error, with_message(worker.queue, claim))
+            attempt = failure.attempt_for_hooks(worker.execution_state)
+            with background_thread("recovery-watch", partial(_limit_hooks, runner, attempt)):
+                runner.start_late_hooks(attempt, failure)
         runner.close()
+
+
+def _limit_hooks(runner: Runner, attempt: Attempt, has_ended: threading.Event) -> None:
+    """Interrupt an attempt's `on_failure` hooks if they exceed their time limit."""
+    if not has_ended.wait(HOOKS_SECONDS) and attempt.interrupt(HOOKS_TIMEOUT, of_hooks=True):
+        runner.interrupt(attempt, is_repeated=True)
 
 
 def _routes(handler: handlers.Handler | App, queues: Sequence[str] | None) -> list[Route | FunctionRoutes]:

@@ -10,7 +10,7 @@ import pytest
 import sentry_sdk
 from sentry_sdk.transport import Transport
 
-from recovery import App, Finish, Later, Message, Permanent, Postponed, Retry, report_cost
+from recovery import App, Finish, Later, Message, Permanent, Postponed, Queue, Retry, report_cost
 from recovery.testing import run_claimable, run_request
 from recovery.worker import Worker
 from tests.http.conftest import api, remote, token  # noqa: F401 - fixtures
@@ -275,3 +275,48 @@ def test_4_28_a_hook_in_a_new_process_has_the_contexts(command, kind):
     (command.folder / "crashing.py").write_text(CRASHING.format(kind=kind, prefix=kind and "async "))
     command.run("send", "--as", "me", "--payload", '{"recovery:function": "charge", "name": "ada"}')
     assert "marked ada ChildProcessError" in command.run("work", "--app", "crashing:app", "--drain").err
+
+
+def send_task_over_budget(shop, app):
+    """Send a task whose failure the worker learns of only after its handler has ended."""
+
+    @app.task(backoff=0)
+    def spend():
+        report_cost(2)
+        raise Later(0)
+
+    shop.send(spend.using(budget_usd=1).message())
+
+
+def test_4_28_a_late_hook_holds_up_no_other_queue(database_url):
+    app = App()
+    has_run = threading.Event()
+    other = app.task(lambda: has_run.set(), name="other", queue="other")
+    answers = []
+
+    @app.on_failure
+    def wait_for_other_task(error, claim):
+        shop.send(other.message())
+        answers.append(has_run.wait(10))
+
+    with Queue.open(database_url, principal="shop") as shop:
+        send_task_over_budget(shop, app)
+        Worker(shop, app).run(drain=True)
+    assert answers == [True]
+
+
+@pytest.mark.parametrize("slots", [1, 2])
+def test_4_28_a_late_hook_is_interrupted_after_a_minute(shop, clock, slots):
+    app = App()
+    events = []
+
+    @app.on_failure
+    async def hang(error, claim):
+        events.append("began")
+        clock.advance(61)
+        await asyncio.sleep(10)
+        events.append("ended")
+
+    send_task_over_budget(shop, app)
+    Worker(shop, app, slots=slots).run(drain=True)
+    assert events == ["began"]

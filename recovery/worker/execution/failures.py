@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
@@ -16,6 +16,7 @@ from recovery.model.messages import Claim
 from recovery.model.validation import DELAY_SECONDS_MAX
 from recovery.queue import Queue
 from recovery.worker.execution.attempt import Attempt, Ending, Kind, Outcome
+from recovery.worker.execution.state import WorkerState
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +28,19 @@ class Failure:
     context: Context | None = None
     """The handler's context variables, or None if the handler did not run in this process."""
 
+    def attempt_for_hooks(self, state: WorkerState) -> Attempt:
+        """Return an attempt that runs only the hooks, so that their usual time limit applies. It has no lease."""
+        attempt = Attempt(self.claim, state.callee_of(self.claim), state.now(), state.is_stopping)
+        attempt.needs_renewal = False
+        attempt.begin_hooks(state.now())
+        return attempt
+
 
 class Failures:
     """Tracks the task failures that a worker must report to the `on_failure` hooks.
 
     Most are reported as soon as the handler ends. Others appear only afterwards, for example when the database rejects
-    the result. Those are collected, and `late()` yields them.
+    the result. Those wait in `late` until the scheduler starts their hooks.
     """
 
     def __init__(self, queue: Queue, now: Callable[[], float]) -> None:
@@ -42,7 +50,7 @@ class Failures:
         """The `is_final` value that the hooks received, for each reported attempt whose outcome is not stored yet."""
         self._in_doubt: dict[Attempt, BaseException] = {}
         self._contexts: dict[Attempt, Context | None] = {}
-        self._late: deque[Failure] = deque()
+        self.late: deque[Failure] = deque()
 
     def keep_context(self, attempt: Attempt, variables: Context | None) -> None:
         """Save an attempt's context variables, in case the `on_failure` hooks have to be called for it later."""
@@ -89,30 +97,14 @@ class Failures:
         # This includes a failure that was reported as retryable but turned out to be final.
         if (is_final and not was_final) or (outcome.kind is Kind.FAILED and was_final is None):
             error = handlers.Failed(outcome.error or outcome.state) if error is None else error
-            self._late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
-
-    def add_without_attempt(self, error: Exception, claim: Claim) -> None:
-        """Queue a call of the failure hooks for a task whose handler did not run in this process.
-
-        The task's payload is loaded from the database.
-        """
-        self._late.append(Failure(error, with_message(self._queue, claim)))
+            self.late.append(Failure(error, replace(attempt.claim, is_final=is_final), context))
 
     def add_over_budget(self, tasks: Sequence[OverBudgetTask], owner: str) -> None:
         """Queue a call of the `on_failure` hooks for each task that failed because its cost budget was spent."""
         for task in tasks:
             bare = Claim(task.task_id, owner, task.fence, 0, None, 0.0, 0.0, "", task.message_id, task.queue)
-            self.add_without_attempt(handlers.Failed(task.reason), replace(bare, is_final=True))
-
-    def has_late(self) -> bool:
-        """Whether any task failures are still waiting to be reported to the `on_failure` hooks."""
-        return bool(self._late)
-
-    def late(self) -> Iterator[Failure]:
-        """Remove and yield each task failure that is still waiting to be reported to the `on_failure` hooks."""
-        with suppress(IndexError):
-            while True:
-                yield self._late.popleft()
+            claim = with_message(self._queue, replace(bare, is_final=True))
+            self.late.append(Failure(handlers.Failed(task.reason), claim))
 
 
 def with_message(queue: Queue, claim: Claim) -> Claim:
