@@ -116,7 +116,10 @@ on_sqlite = pytest.mark.parametrize("backend", ["sqlite"], indirect=True)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Let processes receive Ctrl-C even if the tests run in the background, where a shell ignores it."""
+    """Let processes receive the signals that the tests ignore if they run in the background, or with nohup."""
+    for number in (signal.SIGHUP, signal.SIGQUIT):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)  # Unlike SIG_IGN, a handler is not passed on to other programs.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 

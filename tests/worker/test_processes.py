@@ -108,9 +108,7 @@ def test_a_second_handler_is_refused(command):
 @pytest.mark.slow
 def test_4_8_a_closed_terminal_costs_no_attempt(command, queue):
     queue.send("default", {})
-    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     worker = command.working("waits", "--grace", 0, "--slots", 2)
-    signal.signal(signal.SIGHUP, inherited)
     worker.send_signal(signal.SIGHUP)
     assert command.end(worker).code == 0
     assert [(task.state, task.attempts) for task in queue.tasks()] == [("pending", 0)]
