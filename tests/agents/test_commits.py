@@ -655,3 +655,32 @@ def test_15_22_a_link_into_the_users_checkout_gets_a_warning(shop):
     (shop.folder / "node_modules").mkdir()
     task = shop.task(f"echo node_modules >> .gitignore; ln -s {shop.folder}/node_modules .", check="true")
     assert "node_modules is a link into your own checkout" in shop.queue.logs(task.task_id).output
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_a_nested_clone_is_committed_once_its_git_folder_is_gone(shop):
+    task = shop.task("git clone -q ~/library web", check="test -e web/README")
+    assert task.state == "pending"
+    shop.work("rm -rf web/.git", check="test -e web/README")
+    assert shop.queue.task(task.task_id).result["changed_files"] == ["web/.gitignore", "web/README"]
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_18_a_file_outside_a_sparse_checkout_is_committed(shop):
+    git(shop.folder, "sparse-checkout", "set", "app")
+    assert shop.task("mkdir docs; touch docs/cart").result["changed_files"] == ["docs/cart"]
+
+
+@on_sqlite
+@pytest.mark.slow
+def test_15_16_a_result_names_the_branch_that_a_follow_up_uses(shop):
+    first = shop.task("git switch -qc fix-cart; touch cart")
+    git(shop.folder, "switch", "-q", first.result["branch"])
+    (shop.folder / "reviewed").touch()
+    shop.commit(shop.folder)
+    git(shop.folder, "switch", "-q", "-")
+    second_id = shop.queue.continue_task(first.task_id, {"prompt": "More."}).task_id
+    shop.work("touch footer", check="test -e cart && test -e reviewed")
+    assert shop.queue.task(second_id).result["branch"] == first.result["branch"]

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from recovery import handlers
-from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
+from recovery.agents.coding.git import common_folder, git, gitlinks, is_sparse, submodules
 from recovery.agents.coding.places import CHECKOUT_PREFIX, WORKTREES, locked
 from recovery.agents.coding.uncommitted import files_for_check, repositories_without_commit
 from recovery.handlers import Failed
@@ -87,7 +87,7 @@ class Checkout:
         self._fill(Path())
         if (link := _link_into(repository.resolve(), self.folder)) is not None:
             warn_of_check(LINK_WARNING.format(link=one_line(str(link))))
-        if git(self.folder, "config", "--type=bool", "--default=false", "core.sparseCheckout") == "true":
+        if is_sparse(self.folder):
             warn_of_check(SPARSE_WARNING)
 
     def _fill(self, repository: Path) -> None:
@@ -95,9 +95,11 @@ class Checkout:
         # `repository` is a path relative to the worktree's root.
         source = self.worktree / repository
         target = self.folder / repository
-        for name, commit in _submodules(target).items():
+        for name, commit in submodules(target).items():
             if (source / name / ".git").exists():
                 _clone(source / name, target / name, commit)
+                if repository.parts:  # The outermost repository shares its configuration with the worktree.
+                    git(target, "submodule", "--quiet", "init", "--", name)
                 self._fill(repository / name)
         paths = list(files_for_check(source, self.patterns, self.worktree))
         parents = {parent for path in paths for parent in path.parents if parent.is_relative_to(source)}
@@ -158,7 +160,7 @@ def _link_into(repository: Path, checkout: Path) -> Path | None:
 
 def nested_clones(top: Path) -> list[str]:
     """Return the nested repositories that are not submodules. A commit has none of their files."""
-    return sorted(gitlinks(top).keys() - _submodules(top).keys()) + repositories_without_commit(top)
+    return sorted(gitlinks(top).keys() - submodules(top).keys()) + repositories_without_commit(top)
 
 
 def _clone(source: Path, target: Path, commit: str) -> None:
@@ -168,14 +170,6 @@ def _clone(source: Path, target: Path, commit: str) -> None:
     git(target, "checkout", "--quiet", "--detach", "--no-recurse-submodules", commit)
     with suppress(Failed):  # The URLs of nested submodules may be relative to this URL.
         git(target, "config", "remote.origin.url", git(source, "config", "remote.origin.url"))
-
-
-def _submodules(top: Path) -> dict[str, str]:
-    """Map the path of each submodule in `.gitmodules` to its commit id."""
-    query = ("config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$")
-    paths = {record.partition("\n")[2] for record in git_records(top, *query)} if git_succeeds(top, *query) else set()
-    # Omit other nested clones, because a fresh clone of the repository would not contain them.
-    return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
 
 
 def _prefix(agent_run: Path) -> str:

@@ -62,6 +62,19 @@ def gitlinks(folder: Path) -> dict[str, str]:
     return {path: facts.split()[1] for facts, path in entries if facts.startswith(GITLINK_MODE)}
 
 
+def submodules(top: Path) -> dict[str, str]:
+    """Map the path of each submodule in `.gitmodules` to its commit id."""
+    query = ("config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$")
+    paths = {record.partition("\n")[2] for record in git_records(top, *query)} if git_succeeds(top, *query) else set()
+    # Omit other nested clones, because a fresh clone of the repository would not contain them.
+    return {path: commit for path, commit in gitlinks(top).items() if path in paths} if paths else {}
+
+
+def is_sparse(folder: Path) -> bool:
+    """Return whether a worktree is a sparse checkout."""
+    return git(folder, "config", "--type=bool", "--default=false", "core.sparseCheckout") == "true"
+
+
 def as_commit(value: object) -> str | None:
     """Return the value if it is a full git commit id, or else None."""
     # Stored values must be validated, because any worker can store text that git would interpret as an option.

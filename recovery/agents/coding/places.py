@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks
+from recovery.agents.coding.git import common_folder, git, git_records, git_succeeds, gitlinks, is_sparse, submodules
 from recovery.agents.coding.uncommitted import repositories_without_commit, unpushed_submodules, unsaved_work
 from recovery.agents.programs.runs import KEPT_SECONDS, is_locked, read_stream, wait_until
 from recovery.errors import Misconfigured
@@ -156,6 +156,12 @@ class Worktree:
             if (submodule / ".git").is_file() and not index.exists():
                 (submodule / ".git").unlink()
 
+    def _forget_former_clones(self) -> None:
+        """Make git treat a nested clone as an ordinary folder if the agent has deleted its `.git`."""
+        for name in gitlinks(self.folder).keys() - submodules(self.folder).keys():
+            if any((self.folder / name).glob("*")) and not (self.folder / name / ".git").exists():
+                git(self.folder, "update-index", "--force-remove", "--", name)
+
     def _initialized_submodules(self) -> dict[str, str]:
         """Map the path of each checked-out submodule to the commit that the index records for it."""
         return {
@@ -253,11 +259,13 @@ class Worktree:
         # A git process that was killed may have left its lock file behind.
         (self.folder / git(self.folder, "rev-parse", "--git-path", "index.lock")).unlink(missing_ok=True)
         self._remove_empty_clones()
+        self._forget_former_clones()
         self._update_stale_submodules(first_commit, keeps_rollbacks=True)
         excluded = [f":(exclude,literal){name}" for name in repositories_without_commit(self.folder)]
-        git(self.folder, "add", "--all", "--", *excluded)
-        if submodules := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
-            git(self.folder, "update-index", "--", *submodules)
+        sparse = ["--sparse"] if is_sparse(self.folder) else []
+        git(self.folder, "add", "--all", *sparse, "--", *excluded)
+        if initialized := self._initialized_submodules():  # Newer versions of git skip those with `ignore = all`.
+            git(self.folder, "update-index", "--", *initialized)
         if not git_succeeds(self.folder, "diff-index", "--cached", "--quiet", "--ignore-submodules=none", "HEAD", "--"):
             options = ("--quiet", "--no-verify", "--allow-empty", "--cleanup=whitespace")
             git(self.folder, "commit", *options, "--message", message)
@@ -282,11 +290,11 @@ class Worktree:
         """
         commit = self.head()
         branch = git(self.folder, "branch", "--show-current")
+        if branch != self.branch and self._move_branch_to(commit):
+            branch = self.branch
         if not branch:  # The agent detached HEAD, so its commits need a branch to keep them.
             branch = f"{self.branch}-{commit[:12]}"
             git(self.folder, "branch", "--force", branch)
-        if branch != self.branch:
-            self._move_branch_to(commit)
         # Sync all commits, including the agent's own, before the worktree's files are deleted.
         sync_file_systems(common_folder(self.repository))
         result: dict[str, Any] = {}
@@ -305,8 +313,8 @@ class Worktree:
             return result
         return result | {"branch": branch}
 
-    def _move_branch_to(self, commit: str) -> None:
-        """Point the task's branch at a commit that the agent made on another branch.
+    def _move_branch_to(self, commit: str) -> bool:
+        """Point the task's branch at a commit that the agent made on another branch. Return whether that worked.
 
         Follow-up tasks start from the task's branch, and would otherwise miss that work.
         """
@@ -315,6 +323,8 @@ class Worktree:
             if not self._is_ancestor(tip, commit):
                 git(self.folder, "branch", "--force", f"{self.branch}-{tip[:12]}", tip)
             git(self.folder, "branch", "--force", self.branch, commit)
+            return True
+        return False
 
     def _remove_expired(self) -> None:
         """Delete leftover worktrees and temporary checkouts, once they have been kept for more than seven days."""
