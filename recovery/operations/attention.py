@@ -168,7 +168,9 @@ def obstacle_in(unit: Unit, queue: str, workers: Sequence[WorkerStatus]) -> Obst
     """Return why no worker is claiming tasks from the named queue, or None if nothing is wrong."""
     repository = WorkerRepository(unit)
     tasks = unit.settings.tables.tasks
-    any_running = sa.exists().where(is_running(tasks), has_state(tasks, states.RUNNING), tasks.c.queue == queue)
+    any_running = sa.exists().where(
+        is_running(tasks), has_state(repository.tables, states.RUNNING), tasks.c.queue == queue
+    )
     running = int(repository.execute(sa.select(any_running)).scalar_one())
     return obstacle(QueueStatus(queue, 0, 0, running, 0, None, repository.pauses().get(queue)), workers)
 
@@ -263,7 +265,7 @@ class _ConcernFinder(Repository):
     def _held(self, queue: str, function: str | None, is_held: sa.ColumnElement[bool], *, has_others: bool) -> Concern:
         tasks = self.tables.tasks
         is_member = self._matches_subject((queue, function))
-        is_retrying = has_state(tasks, states.RETRYING) & is_member
+        is_retrying = has_state(self.tables, states.RETRYING) & is_member
         was_given_back = in_state(tasks, states.PENDING) & is_member & (is_retrying | is_held)
         rows = self._rows(tasks, was_given_back, tasks.c.claimed_at.desc()) or _RowSummary(0, (), "")
         # A task that has not run has no error of its own, only the worker's reason for the pause.
@@ -361,7 +363,7 @@ class _ConcernFinder(Repository):
         """Yield the task functions that fail so rarely that their automatic retries are not worth reporting."""
         tasks = self.tables.tasks
         retries = sa.select(tasks.c.queue, function_name(self.tables))
-        subjects = retries.where(has_state(tasks, states.RETRYING), is_wanted).subquery().c
+        subjects = retries.where(has_state(self.tables, states.RETRYING), is_wanted).subquery().c
         counts: Any = self.execute(sa.select(*subjects, sa.func.count()).group_by(*subjects)).all()
         done = self.workload.done_counts(SUCCESS_SECONDS) if counts else {}
         for queue, function, count in counts:
@@ -373,20 +375,20 @@ class _ConcernFinder(Repository):
     def _only_fails(self, subject: Subject, is_member: sa.ColumnElement[bool]) -> bool:
         """Return whether several tasks have failed since a function's last success, as in an outage."""
         tasks = self.tables.tasks
-        starts = sa.select(tasks.c.claimed_at).where(has_state(tasks, states.RETRYING), is_member)
+        starts = sa.select(tasks.c.claimed_at).where(has_state(self.tables, states.RETRYING), is_member)
         since = self.execute(starts.order_by(tasks.c.claimed_at.desc()).offset(OUTAGE_FAILURES - 1).limit(1)).scalar()
         return since is not None and not self.workload.done_counts(self.now - since + 1).get(subject)
 
     def _held_up_by_retries(self, is_wanted: sa.ColumnElement[bool]) -> int:
         """Count the tasks that wait for the key of a task that keeps failing. Return 0 if there are only a few."""
         tasks = self.tables.tasks
-        count = self._blocked_behind(has_state(tasks, states.RETRYING) & (tasks.c.attempts > 1) & is_wanted)
+        count = self._blocked_behind(has_state(self.tables, states.RETRYING) & (tasks.c.attempts > 1) & is_wanted)
         return count if count >= BEHIND_TASKS_MIN else 0
 
     def _grouped(self, state: str, is_wanted: sa.ColumnElement[bool], what: str, command: str) -> Iterator[Concern]:
         """Summarize the tasks in one state, such as `failed`, as a single problem with their most common error."""
         tasks = self.tables.tasks
-        condition = has_state(tasks, state) & is_wanted
+        condition = has_state(self.tables, state) & is_wanted
         at = tasks.c.claimed_at if state == states.RETRYING else tasks.c.ended_at
         if rows := self._rows(tasks, condition, at.desc()):
             groups = FailureGroups(self.unit).largest(state, condition, rows.total)
@@ -401,8 +403,7 @@ class _ConcernFinder(Repository):
 
     def _unsettled(self, is_wanted: sa.ColumnElement[bool]) -> Iterator[Concern]:
         """Report the old failures that nobody has dealt with, as a single problem."""
-        tasks = self.tables.tasks
-        counts = {state: self._count(has_state(tasks, state) & is_wanted) for state in BAD_ENDS}
+        counts = {state: self._count(has_state(self.tables, state) & is_wanted) for state in BAD_ENDS}
         if total := sum(counts.values()):
             ends = ", ".join(f"{count} {BAD_ENDS[state]}" for state, count in counts.items() if count)
             sentence = f"{ends} more than {BAD_END_HOURS} hours ago, and nobody has retried or resolved"

@@ -58,7 +58,7 @@ class Backlog(NamedTuple):
     oldest_at: float
     key: str | None = None
     is_busy: bool = True
-    """False if the task that holds the key is neither running nor claimable."""
+    """False if the task that holds the key is idle, for example because it sleeps or waits for an answer."""
     lacks_history: bool = False
     """True for a key whose tasks have `keep`. The summaries of deleted tasks are not broken down by key."""
 
@@ -170,15 +170,22 @@ class Backlogs(Repository):
         return in_state(tasks, states.BLOCKED) & (tasks.c.queue == queue) & tasks.c.key.is_not(None) & is_due
 
     def _has_busy_key(self, queue: str) -> sa.ColumnElement[bool]:
-        """Build the SQL condition that a task's key is held by a running or claimable task."""
+        """Build the SQL condition that a task's key is held by an active task, or by one with an active call."""
         keys = self.tables.task_keys
         holder = self.tables.tasks.alias("holder")
         name = sa.literal(queue + SEPARATOR, sa.Text) + self.tables.tasks.c.key
-        is_claimable = (holder.c.state == states.PENDING) & (holder.c.available_at <= self.now)
+        call = self.tables.tasks.alias("call")
+        is_open_call = (call.c.caller == holder.c.number) & call.c.ended_at.is_(None)
+        active_call = sa.select(call.c.caller).where(is_open_call, self._is_active(call)).limit(1).scalar_subquery()
         # If the task that holds the key is sleeping instead, more workers would not help the tasks behind it.
-        is_busy = sa.select(is_claimable | (holder.c.state == states.RUNNING))
+        is_busy = sa.select(self._is_active(holder) | active_call.is_not(None))
         is_busy = is_busy.where(keys.c.name == name, holder.c.number == keys.c.holder).correlate(self.tables.tasks)
         return is_busy.scalar_subquery()
+
+    def _is_active(self, task: sa.FromClause) -> sa.ColumnElement[bool]:
+        """Build the SQL condition that a task is running or claimable."""
+        state = task.c.state.concat("")  # This stops the planner from using the indexes of the states.
+        return (state == states.RUNNING) | ((state == states.PENDING) & (task.c.available_at <= self.now))
 
     def _waiting(self, queue: str, key: str | None) -> list[sa.ColumnElement[bool]]:
         """Return SQL conditions that together select the tasks in a backlog."""

@@ -72,7 +72,8 @@ class StepStatus:
         when = _clock_time(self.at or 0)
         value = "" if self.value is None else f" {shortened(masked_start(self.value), VALUE_SHOWN_CHARACTERS)}"
         function = (self.label or "").partition("(")[0]
-        if value and SECRET_NAME.search(f"{self.name} {self.target} {function}"):  # Such as `task.once(get_token)`.
+        is_secret = SECRET_NAME.search(f"{self.name} {self.target} {function}")  # Such as `task.once(get_token)`.
+        if value and is_secret and self.state not in states.TASK_BAD_ENDS:
             value = f" {MASK}"
         if self.kind == StepKind.SLEEP:
             return f"sleep until {when}"

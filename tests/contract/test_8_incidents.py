@@ -829,3 +829,23 @@ def test_8_6_a_full_pool_and_a_failed_connection_are_named(queue, tmp_path):
             run_claimable(queue, lambda _, engine=engine: engine.connect())
             assert expected in queue.task(ack.task_id).reason
     small.dispose()
+
+
+def test_8_14_tasks_behind_workflows_that_wait_for_slow_calls_are_a_backlog(queue, clock):
+    app = App()
+    app.handler("default")(lambda payload, task: task.call("shipping", {}))
+    for _ in range(7):
+        queue.send_all([Message("default", {}, key=f"customer-{number}") for number in range(8)])
+        run_claimable(queue, app)
+        clock.advance(30)
+    queue.note_worker("w")
+    assert concerns(queue)["falling_behind"].count == 48
+
+
+def test_8_14_a_task_that_has_recovered_and_delays_itself_is_not_retrying(queue):
+    send(queue, 1)
+    queue.fail(queue.claim("w"), REFUSED, delay=0)
+    assert "retrying" in concerns(queue)
+    queue.release(queue.claim("w"), delay=300)
+    assert "retrying" not in concerns(queue)
+    assert not queue.tasks(state="retrying")

@@ -21,6 +21,7 @@ from recovery.repositories.base import Repository, first_by
 from recovery.repositories.entries import CAUSE, RETRY, TASK, Kind
 from recovery.repositories.rows import StoredTaskRow
 from recovery.repositories.tasks.lookups import LookupRepository
+from recovery.repositories.tasks.put_off import of_last_attempt
 from recovery.repositories.tasks.queries import as_task, decoded, stored_tasks
 from recovery.storage.backends.sql import byte_length, text_after
 from recovery.storage.clock import NOW_ONCE
@@ -144,7 +145,7 @@ def _condition(tables: Tables, name: str, value: Any) -> sa.ColumnElement[bool]:
     condition: sa.ColumnElement[bool]
     match name:
         case "state":
-            condition = has_state(tasks, value)
+            condition = has_state(tables, value)
         case "root":
             number = sa.select(inbox.c.number).where(inbox.c.task_id == value).scalar_subquery()
             condition = (inbox.c.root == number) | (inbox.c.number == number)
@@ -268,16 +269,19 @@ def _in_any_case(character: str) -> str:
     return f"[{''.join(letters)}]" if len(letters) > 1 else re.escape(character)
 
 
-def has_state(tasks: sa.Table, state: str) -> sa.ColumnElement[bool]:
+def has_state(tables: Tables, state: str) -> sa.ColumnElement[bool]:
     """Build the SQL condition that a task is in the given state. `open` and `retrying` are accepted too.
 
     A running task whose lease has expired counts as pending.
     """
+    tasks = tables.tasks
     is_lost = is_running(tasks) & (tasks.c.lease_until <= NOW_ONCE)
     if state == states.OPEN:
         return in_state(tasks, *states.TASK_ACTIVE) | is_parked(tasks)
     if state == states.RETRYING:
-        return in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
+        has_failed = in_state(tasks, states.PENDING) & (tasks.c.attempts > 0) & tasks.c.last_error.is_not(None)
+        # `Later` also sets `last_error`, although the task may have recovered from its failure.
+        return has_failed & of_last_attempt(tables, "kind").is_distinct_from(Kind.RELEASED.value)
     if state == states.PENDING:
         return in_state(tasks, state) | is_lost
     return in_state(tasks, state) & sa.not_(is_lost) if state == states.RUNNING else in_state(tasks, state)
